@@ -67,23 +67,20 @@ layer_of() {
     esac
 }
 
-# in_tree LOG COMMAND...: runs a cargo command in the copy, with a limit.
-in_tree() {
-    local to=$1
-    shift
-    (cd "$tree" && timeout --kill-after=10 "$limit_s" "$@") >"$to" 2>&1
-}
-
 # row NAME LAYER CAUGHT_BY SECONDS RULE
 row() { printf '%s\t%s\t%s\t%s\t%s\n' "$@" >>"$table"; }
 
-# run LOG COMMAND [OPTION]: a cargo command in one string.
+# run LOG COMMAND [OPTION]: a cargo command in one string, in the copy. Only tests have a time limit, not builds.
 run() {
-    local to=$1 command=$2
+    local to=$1 command=$2 limit=$limit_s
     shift 2
+    case "$command $*" in "cargo build"* | *--no-run) limit=0 ;; esac
+    case $command in *"-p pgha-sim"* | *"-p pgha-model"*) set -- --profile sim "$@" ;; esac
     # shellcheck disable=SC2086 # words on purpose
-    in_tree "$to" ${command/#cargo test/cargo test --locked $*}
+    (cd "$tree" && timeout --kill-after=10 "$limit" ${command/#cargo test/cargo test --locked $*}) >"$to" 2>&1
 }
+
+build_and_run() { run "$@" --no-run && run "$@"; }
 
 # What `works_unmutated` found, by command.
 declare -A works=()
@@ -95,7 +92,7 @@ works_unmutated() {
         to=$log/unmutated-${#works[@]}
         works[$command]=no
         say "without any mutant: $command"
-        if { [ -z "$before" ] || run "$to" "$before"; } && run "$to" "$command" &&
+        if { [ -z "$before" ] || run "$to" "$before"; } && build_and_run "$to" "$command" &&
             grep -q '^test .* ok$' "$to"; then
             works[$command]=yes
         fi
@@ -160,7 +157,7 @@ run_simulator() {
     local to=$log/simulator started=$SECONDS passed=yes rows=0 expected name failure
     expected=$(sed -n 's/^ *pub const ALL: \[Self; \([0-9]*\)\].*/\1/p' "$tree/chaos-tests/sim/src/mutant.rs")
     say "the simulator's mutants"
-    run "$to" "$command" || passed=no
+    build_and_run "$to" "$command" || passed=no
     [ "$passed" = yes ] || say "the simulator's test failed (see $to)"
     while read -r name failure; do
         row "${name%:}" simulator "$failure" - ""
@@ -171,14 +168,15 @@ run_simulator() {
 
 # The rules that the model check breaks: `MODEL name: caught by property after 7 states in 1 s`.
 run_model() {
-    local to=$log/model started=$SECONDS passed=yes rows=0 expected name found
-    # One line for each of them.
-    expected=$(cat "$tree"/chaos-tests/model/tests/model/{main,lease/tests,sync/tests}.rs | grep -cE '^ +(breaks|caught)\(' || true)
+    local to=$log/model started=$SECONDS passed=yes rows=0 limit_s=3600 expected name found
     say "the model's naive rules"
-    run "$to" "cargo test -p pgha-model --test model -- --nocapture" || passed=no
+    build_and_run "$to" "cargo test -p pgha-model --test model -- --nocapture" || passed=no
     # Those that take minutes to be caught.
     run "$to.long" "cargo test -p pgha-model --test model naive_rules -- --ignored --nocapture" || passed=no
+    grep -q 'MODEL .*: caught by ' "$to.long" || passed=no
     cat "$to.long" >>"$to"
+    # The model announces each rule before it checks it.
+    expected=$(grep -c 'MODEL .*: checking$' "$to" || true)
     [ "$passed" = yes ] || say "the model check failed (see $to)"
     # Other lines of it tell of the rules that hold.
     while IFS= read -r found; do

@@ -79,6 +79,7 @@ where
 {
     let _one = ONE_AT_A_TIME.lock();
     let begun = Instant::now();
+    print_uncaptured(&format!("MODEL {rule:?}: checking"));
     let checker = model.checker().threads(threads());
     let checker = checker.finish_when(HasDiscoveries::AnyOf([invariant].into()));
     let checker = checker.spawn_bfs().join();
@@ -159,6 +160,7 @@ fn the_lease_was_made_longer() {
 }
 
 #[test]
+#[ignore = "a minute on two cores: make proof"]
 fn the_lease_was_made_longer_and_is_made_shorter() {
     let model =
         LeaseModel::lease_shrinks("3 voters, 2 epochs, 1 restart, lease doubled and set back");
@@ -193,6 +195,7 @@ fn two_voters_join_late() {
 }
 
 #[test]
+#[ignore = "a minute on two cores: make proof"]
 fn one_voter_grows_to_three() {
     let model = LeaseModel::only_voter("1 to 3 voters, 2 epochs, while promises lapse");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];

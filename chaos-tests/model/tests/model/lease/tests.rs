@@ -17,7 +17,7 @@ fn breaks(model: LeaseModel, invariant: &'static str) {
 }
 
 #[test]
-fn every_naive_rule_is_caught() {
+fn naive_rules_with_short_counterexamples_are_caught() {
     let small = || LeaseModel::small("3 voters, 2 epochs, 1 restart");
     let quiet = || LeaseModel::without_restarts("3 voters, 2 epochs");
     let late = || LeaseModel::late_without_restarts("3 voters, 2 epochs, late messages");
@@ -27,12 +27,7 @@ fn every_naive_rule_is_caught() {
     let joint = || LeaseModel::voters_change_slowly("joint while promises lapse");
     breaks(small().with_rules(Rules::NoStartWait), ONE_GATE);
     breaks(small().with_rules(Rules::NoStartWait), ONE_LEASE);
-    breaks(small().with_rules(Rules::EpochNotKept), EPOCHS_GROW);
     breaks(small().with_rules(Rules::EpochNotKept), ADOPTED);
-    breaks(small().with_rules(Rules::ReleasedBeforeEmpty), ONE_GATE);
-    breaks(quiet().with_rules(Rules::SilenceProves), ONE_GATE);
-    breaks(quiet().with_rules(Rules::SilenceProves), ONE_LEASE);
-    breaks(quiet().with_rules(Rules::ResumedWhenHeard), ONE_GATE);
     breaks(quiet().with_rules(Rules::NotSuspended), NONE_EARLIER);
     let grows = LeaseModel::lease_grows("lease doubled under a holder");
     breaks(grows.with_rules(Rules::LongerLeaseBackdated), ONE_GATE);
@@ -48,7 +43,6 @@ fn every_naive_rule_is_caught() {
     breaks(late().with_rules(Rules::CountsFromAnswer), ONE_GATE);
     breaks(grew().with_rules(Rules::OwnSettingsCount), ONE_GATE);
     breaks(shrinks().with_rules(Rules::CeilingForgotten), ONE_GATE);
-    breaks(shrinks().with_rules(Rules::CeilingLoweredEarly), ONE_GATE);
     breaks(joint().with_rules(Rules::OnlyTheNewHalf), ONE_GATE);
     let alone = LeaseModel::only_voter("1 to 3 voters, 2 epochs");
     breaks(alone.with_rules(Rules::AlonePermanently), ONE_GATE);
@@ -64,4 +58,18 @@ fn naive_rules_for_a_replaced_voter_are_caught() {
     };
     breaks(voters().with_rules(Rules::MembershipIdAlone), ONE_GATE);
     breaks(voters().with_rules(Rules::LearnersGrant), ONE_GATE);
+}
+
+#[test]
+#[ignore = "two minutes on two cores: make mutants"]
+fn naive_rules_with_long_counterexamples_are_caught() {
+    let small = || LeaseModel::small("3 voters, 2 epochs, 1 restart");
+    let quiet = || LeaseModel::without_restarts("3 voters, 2 epochs");
+    let shrinks = || LeaseModel::lease_shrinks("lease doubled and set back");
+    breaks(small().with_rules(Rules::EpochNotKept), EPOCHS_GROW);
+    breaks(quiet().with_rules(Rules::SilenceProves), ONE_GATE);
+    breaks(quiet().with_rules(Rules::SilenceProves), ONE_LEASE);
+    breaks(shrinks().with_rules(Rules::CeilingLoweredEarly), ONE_GATE);
+    breaks(quiet().with_rules(Rules::ResumedWhenHeard), ONE_GATE);
+    breaks(small().with_rules(Rules::ReleasedBeforeEmpty), ONE_GATE);
 }
