@@ -114,6 +114,11 @@ fn sync_violation(
         // WAL beyond the fork point of a newer timeline is not part of that timeline.
         let end = lineage.shared_lsn(&answer.position, newest);
         let (end, former_primary) = match fitness {
+            // A suspended primary is no standby. Only their reports show how much of its further WAL
+            // was confirmed.
+            Fitness::OnHistory if answer.former_primary && answer.running && end > own_end => {
+                return None;
+            }
             Fitness::OnHistory => (end, is_complete_former_primary(revoked, report, answer)),
             // It cannot be promoted, but it has confirmed no commit that the candidate lacks.
             Fitness::Diverged { at } if *at <= own_end && report.name != candidate.report.name => {

@@ -97,6 +97,24 @@ fn unconfirmed_wal_does_not_block_a_promotion() {
 }
 
 #[test]
+fn unconfirmed_wal_of_a_suspended_primary_does_not_block_a_manual_failover() {
+    let mut scene = synchronous(SyncMode::Sync);
+    scene.revoke(Cause::OperatorFailover {
+        target: name(1),
+        allow_data_loss: false,
+    });
+    scene.set_reported_flush(1, 0x1000);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive_position(2, at(1, 0x1500, &[]), true);
+    let former = &mut scene.peers.get_mut(&name(2)).expect("there").report;
+    former.wal_position.as_mut().expect("reported").running = true;
+    let elected = |scene: &Scene| scene.elected().map(|(member, _)| member);
+    assert_eq!(elected(&scene), Some(name(2)), "n3 may have confirmed more");
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(elected(&scene), Some(name(1)));
+}
+
+#[test]
 fn without_a_standby_only_the_last_primary_is_eligible() {
     let mut scene = synchronous(SyncMode::Sync);
     apply_step(&mut scene, SyncStep::To(set(&[1, 3], 0)));
