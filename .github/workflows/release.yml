@@ -1,4 +1,4 @@
-# Tests every change, and builds all files of a release. A tag such as v0.3.0 attests and publishes them.
+# Builds all files of a release for every change. A tag such as v0.3.0 attests and publishes them.
 # Each step except signing and publishing is a target of the Makefile, so it runs on any machine.
 name: release
 
@@ -17,21 +17,8 @@ concurrency:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container:
-      image: rust:1.95-bookworm
-      # The tests make network namespaces and mount small disks.
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        with: {persist-credentials: false}
-      - run: git config --global --add safe.directory "$PWD"
-      - run: rustup component add clippy rustfmt && cargo install --locked cargo-deny@0.19.9
-      - run: .ci/run
-      - if: github.ref_type == 'tag'
-        uses: actions/upload-pages-artifact@v4
-        with: {path: target/site}
+    if: github.event_name != 'pull_request'
+    uses: ./.github/workflows/ci.yml
 
   packages:
     runs-on: ubuntu-24.04
