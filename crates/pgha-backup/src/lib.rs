@@ -25,6 +25,8 @@ mod ownership;
 mod pitr_target;
 mod receive;
 mod recovery;
+#[cfg(test)]
+mod released;
 mod remote;
 mod replay;
 mod repository;

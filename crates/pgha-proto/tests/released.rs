@@ -9,11 +9,12 @@ use pgha_proto::v1;
 use prost::Message;
 
 /// Each release, with the number of its messages and calls in `fixtures/`.
-const RELEASES: [(&str, usize, usize); 4] = [
+const RELEASES: [(&str, usize, usize); 5] = [
     ("0.1.0", 69, 21),
     ("0.2.0", 141, 32),
     ("0.3.0", 176, 43),
     ("0.4.0", 184, 45),
+    ("0.5.0", 196, 50),
 ];
 
 fn in_repository(path: &str) -> PathBuf {
@@ -101,7 +102,9 @@ fn check_by_name(block: &Block<'_>) {
         TrySettingsReply TwinStatus UpgradePostgres UpgradeState UpgradeStateRequest VersionCheck
         Vote VoteReply VoteRequest VoterSet WaitingValue WalRange WatchRequest WorsePlan
         CompareVersionsRequest Following Keepalive RollbackTrial RowCheck UnloggedTablesReply
-        UnloggedTablesRequest VersionComparison
+        UnloggedTablesRequest VersionComparison CancelRequest DiscardedWal MemberStatusRequest
+        Operation OperationsReply OperationsRequest RecoveryWindow RecoveryWindows
+        RollingRestartRequest TrackRequest
     );
 }
 

@@ -175,8 +175,7 @@ impl Profile {
                 // Not drawn at random, so that the rest of the seed stays the same. These users
                 // allow any loss.
                 let default_max_lag = Settings::default().max_lag_on_failover;
-                let user_workloads =
-                    seed % 4 == 3 && drawn.max_lag == default_max_lag;
+                let user_workloads = seed % 4 == 3 && drawn.max_lag == default_max_lag;
                 let integrity_problems = seed % 8 == 6;
                 Self {
                     user_workloads,

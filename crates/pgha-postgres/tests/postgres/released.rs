@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use pgha_core::Epoch;
+use pgha_core::discarded::DiscardedWal;
 use pgha_data::existing::detach_from_cluster;
-use pgha_data::{Marker, rewound_to, shadow_directory};
+use pgha_data::{Marker, discarded_wal, restored, rewound_to, shadow_directory, swap};
 use serde_json::Value;
 
 use compare::{RELEASES, difference, fixtures};
@@ -39,6 +40,26 @@ fn released_job_marker_is_read_unchanged() {
 fn released_rewind_marker_is_found() {
     let marks: &Path = &fixtures("0.1.0").join("marks");
     assert_eq!(rewound_to(marks).expect("read"), Some(Epoch(1 << 40)));
+}
+
+#[test]
+fn released_restore_and_clone_markers_are_found() {
+    let marks = fixtures("0.5.0").join("marks");
+    assert!(restored::is_installed(&marks));
+    assert!(marks.join(swap::COPIED_FILE).exists());
+}
+
+#[test]
+fn released_summaries_of_discarded_wal_are_read_unchanged() {
+    let saved = discarded_wal::list(&fixtures("0.5.0").join("member/discarded-wal"));
+    assert!(!saved.is_empty());
+    for (_, directory) in saved {
+        let text = fs::read_to_string(directory.join("summary.json")).expect("there");
+        let summary: DiscardedWal = serde_json::from_str(&text).expect("read");
+        let present = serde_json::to_value(summary).expect("written");
+        let released: Value = text.parse().expect("JSON");
+        assert_eq!(difference(&released, &present, "summary"), None);
+    }
 }
 
 #[test]

@@ -21,7 +21,8 @@ fn copy_fixture(fixture: &Path, dir: &Path) {
     copy(&fixture.join("raft"), dir);
     let log = dir.join("store/log");
     let database = File::options().write(true).open(log.join("db")).unwrap();
-    database.set_len(DATABASE_BYTES).unwrap();
+    let bytes = database.metadata().unwrap().len();
+    database.set_len(bytes.max(DATABASE_BYTES)).unwrap();
     // Git keeps no empty directory.
     fs::create_dir_all(log.join("blobs")).unwrap();
 }

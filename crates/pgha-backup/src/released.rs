@@ -1,0 +1,27 @@
+//! The files that released versions wrote into a repository are read without loss.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::cluster_file::{self, ClusterFile};
+use crate::ownership::record::{self, OwnerRecord};
+use compare::{RELEASES, difference, fixtures};
+
+#[path = "../../../fixtures/compare.rs"]
+mod compare;
+
+fn assert_read_unchanged<T: DeserializeOwned + Serialize>(name: &str) {
+    for release in &RELEASES[4..] {
+        let bytes = std::fs::read(fixtures(release).join("repository").join(name)).unwrap();
+        let released: Value = serde_json::from_slice(&bytes).unwrap();
+        let present = serde_json::to_value(serde_json::from_slice::<T>(&bytes).unwrap()).unwrap();
+        assert_eq!(difference(&released, &present, name), None, "{release}");
+    }
+}
+
+#[test]
+fn the_owner_and_the_cluster_are_known() {
+    assert_read_unchanged::<OwnerRecord>(record::FILE);
+    assert_read_unchanged::<ClusterFile>(cluster_file::FILE);
+}
