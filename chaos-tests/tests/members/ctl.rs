@@ -356,12 +356,13 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
     let new = cluster.wait_primary_other_than(&old, TIMEOUT).await?;
     for name in others(&cluster, &old) {
         let ctl = cluster.ctl_of(&name)?;
-        // The entry is complete once the new primary has opened, and each member learns that by
-        // itself.
+        // With synchronous replication, a later Raft entry than the opening adds the last step.
         let history = wait::until("the change in the journal", TIMEOUT, || async {
             let history: Vec<HistoryEntry> = ctl.json(&["history"]).await?;
-            let opened = history.last().and_then(|last| last.fork_lsn);
-            anyhow::ensure!(opened.is_some(), "not opened: {history:?}");
+            let opened = history.last().filter(|last| last.fork_lsn.is_some());
+            let steps = opened.map(HistoryEntry::steps).unwrap_or_default();
+            let is_routed = steps.iter().any(|(step, _)| step == "routed");
+            anyhow::ensure!(is_routed, "not routed: {history:?}");
             Ok(history)
         })
         .await?;
