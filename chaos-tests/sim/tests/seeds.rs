@@ -11,9 +11,9 @@ use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Summary, run, run_many, run_with};
 use pgha_sim::shrink::shrink;
 
-/// Takes a minute on two cores; `make proof` runs more. Of ten seeds, six have three members, one
+/// Takes 2 minutes on two cores; `make proof` runs more. Of ten seeds, six have three members, one
 /// has five, two have a witness and one has a single member.
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 2100;
 /// The first seed of a range that reaches full coverage.
 const FIRST_SEED: u64 = 0;
 /// The minimum number of eventful runs.
@@ -25,13 +25,11 @@ const MUTANT_SEEDS_MAX: u64 = 1200;
 /// Known seeds for mutants that take minutes to find. An outdated entry costs only that time: the
 /// test prints the seed to put here.
 const DETECTING_SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::BestPassedOver, 86),
-    (Mutant::ClocksRunAway, 211),
+    (Mutant::ClocksRunAway, 251),
     (Mutant::ForkIdsBelieved, 101),
-    (Mutant::GateUncheckedAfterResume, 166),
-    (Mutant::GrantorForgets, 365),
-    (Mutant::HandPromotionUnseen, 105),
-    (Mutant::LagUnchecked, 84),
+    (Mutant::GateUncheckedAfterResume, 255),
+    (Mutant::GrantorForgets, 281),
+    (Mutant::HandPromotionUnseen, 303),
     (Mutant::OldIdVotes, 124),
 ];
 
@@ -135,7 +133,10 @@ fn detecting_seed(mutant: Mutant) -> Option<(u64, Failure)> {
             .any(|part| text.contains(part))
     };
     let known = DETECTING_SEEDS.iter().filter(|(of, _)| *of == mutant);
-    let mut seeds = known.map(|(_, seed)| *seed).chain(0..MUTANT_SEEDS_MAX);
+    // Synchronous replication masks many mutants, so the other seeds come first.
+    let mut others = Vec::from_iter(0..MUTANT_SEEDS_MAX);
+    others.sort_by_cached_key(|seed| Profile::from_seed(*seed).synchronous);
+    let mut seeds = known.map(|(_, seed)| *seed).chain(others);
     seeds.find_map(|seed| {
         let (failure, _) = run(seed, Some(mutant), false).failure?;
         is_expected(&failure).then_some((seed, failure))
