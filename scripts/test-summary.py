@@ -29,9 +29,12 @@ def main() -> int:
     failed = 0
     skipped: Counter[str] = Counter()
     for case in cases:
-        if case.find("failure") is not None or case.find("error") is not None:
+        if failures := case.findall("failure") + case.findall("error"):
             failed += 1
             print(f"FAILED  {name(case)}")
+            # Often only the end of a long log is kept.
+            for line in (failures[0].text or "").splitlines()[:5]:
+                print(f"        {line[:300]}")
         elif skip := SKIP.search("\n".join(case.itertext())):
             skipped[skip[1]] += 1
             print(f"SKIPPED {name(case)}: {skip[1]}")
