@@ -13,7 +13,7 @@ use pgha_sim::shrink::shrink;
 
 /// Takes 2 minutes on two cores; `make proof` runs more. Of ten seeds, six have three members, one
 /// has five, two have a witness and one has a single member.
-const SEEDS: u64 = 2100;
+const SEEDS: u64 = 2200;
 /// The first seed of a range that reaches full coverage.
 const FIRST_SEED: u64 = 0;
 /// The minimum number of eventful runs.

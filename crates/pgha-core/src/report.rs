@@ -261,7 +261,7 @@ pub struct MemberReport {
     /// A replica: the member that it streams from.
     #[serde(default)]
     pub upstream: Option<MemberName>,
-    /// The members that it has no contact with. Empty below feature level 10.
+    /// The members that it has no steady contact with. Empty below feature level 10.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unreached: BTreeSet<MemberName>,
     /// The member is cloning, or waiting for its turn to.

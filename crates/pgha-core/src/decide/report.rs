@@ -111,7 +111,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
             .as_ref()
             .filter(|_| local.detached_since.is_none())
             .map(|upstream| upstream.node.clone()),
-        unreached: input.unreached(Duration::ZERO),
+        unreached: input.recently_unreached(),
         wants_clone: why.wants_clone,
         wants_restart: why.wants_restart,
         clone_turn: clones::current_turn(input),

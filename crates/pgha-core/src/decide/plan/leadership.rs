@@ -13,8 +13,6 @@ use crate::{ClusterState, Command, Level, MemberName, RaftId};
 /// The length of a member's turn. Two attempts never fall into the same one.
 const TURN_NANOS: u64 = TRANSFER_DELAY.as_secs() * 1_000_000_000;
 
-/// The other members have this long to report a silence too, before it counts as a broken link.
-const SILENCE_MARGIN: Duration = Duration::from_secs(1);
 /// An attempt delays proposals, so one that only improves the site is repeated less often. This
 /// is a prime number of turns, so that every voter gets one.
 const SITE_RETRY_DELAY: Duration = Duration::from_secs(33);
@@ -73,14 +71,7 @@ fn better_leaders<'a>(
     let (state, me) = (input.state, &input.me.name);
     // A Raft leader that was removed cannot take its own vote away.
     let stays = !input.local.shutting_down && state.members.contains_key(me);
-    let own = stays.then(|| {
-        rank(
-            state,
-            primary,
-            me,
-            &input.unreached(SILENCE_MARGIN + input.local.latency),
-        )
-    });
+    let own = stays.then(|| rank(state, primary, me, &input.surely_unreached()));
     // The primary may just have failed, which is the worst time for a transfer.
     let is_doubtful = reports.fresh(primary).is_none();
     let better = input
