@@ -30,8 +30,7 @@ pub const EVENTFUL: &str = "run with three changes of primary";
 
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.
-const NEVER: [(&str, &str); 15] = [
-    ("job failed CountCommits", "an unknown count is a result"),
+const NEVER: [(&str, &str); 14] = [
     ("operation Drill", "it is a report, and decides nothing"),
     ("operation RestoreIdentity", "callers prove nothing here"),
     ("operation RevokeIdentity", "callers prove nothing here"),
