@@ -58,6 +58,7 @@ impl Checkers {
             // Copies of a slot keep advancing as long as its consumer reads.
             && !matches!(action, Action::CompareCopies { .. })
             && !is_lowering_ceiling(action)
+            && !is_deferred_transfer(world, node, action)
         {
             let member = world.nodes[node].name.to_string();
             let action = format!("{action:?}");
@@ -149,6 +150,16 @@ fn is_reply_to_broken_member(world: &World, action: &Action) -> bool {
 /// The lease ceiling is lowered one old ceiling after the last change of the settings.
 fn is_lowering_ceiling(action: &Action) -> bool {
     matches!(action, Action::Propose(it) if matches!(**it, Command::LowerLeaseCeiling { .. }))
+}
+
+/// Whether this is a member's first transfer of the Raft leadership after one from before the faults
+/// healed. A member leaves more time between two than the cluster gets to settle.
+fn is_deferred_transfer(world: &World, node: usize, action: &Action) -> bool {
+    let n = &world.nodes[node];
+    let tried = n.sidecar.as_ref().and_then(|it| it.raft.transfer_tried);
+    let times = tried.zip(world.recovery_start());
+    matches!(action, Action::TransferLeadership(_))
+        && times.is_some_and(|(tried, healed)| tried < n.now(healed))
 }
 
 /// Restarted voters do not support the primary until their earlier grants have expired, so it may
