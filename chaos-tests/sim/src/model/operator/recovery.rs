@@ -20,6 +20,8 @@ impl World {
             return;
         };
         match self.rng.random_range(0..8) {
+            // Only a primary that archives proposes this.
+            0 if self.truth.last_primary.is_none() => {}
             0 => self.propose_operation(Change::SkipToTimeline(
                 self.truth.lineage.highest.next().next(),
             )),
