@@ -104,21 +104,18 @@ fn may_have_unreplicated_wal(input: &Input<'_>) -> bool {
 
 fn is_on_history(input: &Input<'_>) -> bool {
     let lineage = &input.state.lineage;
-    let followed = match &input.state.phase {
-        Phase::Primary(record) if record.node != input.me.name => Some(record.timeline),
-        Phase::Primary(_) | Phase::Revoked(_) | Phase::Bootstrap { .. } | Phase::Empty => None,
+    // Fitness for promotion is not enough: it accepts an interrupted promotion, and WAL fetched from
+    // one, which is indistinguishable from a manual promotion to the same timeline id.
+    let target = match &input.state.phase {
+        Phase::Primary(record) if record.node != input.me.name => record.timeline,
+        Phase::Primary(_) | Phase::Revoked(_) | Phase::Bootstrap { .. } | Phase::Empty => {
+            lineage.head
+        }
     };
-    let Some(position) = input.settled_position() else {
-        return may_be_on_history(input.local, lineage, followed.unwrap_or(lineage.head));
-    };
-    // Fitness for promotion is not enough: it accepts this member's own interrupted promotion
-    // without the fork row, which is indistinguishable from a manual promotion to the same timeline
-    // id.
-    let verdict = match followed {
-        Some(timeline) => lineage.check(position, timeline),
-        None => lineage.check_promotable(position),
-    };
-    verdict == Verdict::OnHistory
+    match input.settled_position() {
+        Some(position) => lineage.check(position, target) == Verdict::OnHistory,
+        None => may_be_on_history(input.local, lineage, target),
+    }
 }
 
 /// While the data is being re-inspected, the verdict from before it followed its last primary

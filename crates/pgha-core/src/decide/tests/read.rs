@@ -47,6 +47,18 @@ fn what_the_new_primary_does_not_have_is_not_read() {
     );
 }
 
+/// A standby that fetched WAL from an interrupted promotion has its fork id without the row.
+#[test]
+fn a_timeline_that_never_opened_is_not_read() {
+    for (has_opened, status) in [(true, ReadStatus::Current), (false, ReadStatus::Refused)] {
+        let mut scene = Scene::new();
+        scene.promote_n3(has_opened);
+        scene.revoke(expired());
+        scene.run_detached_standby(at(2, 0x1200, &[2]));
+        assert_eq!(status_of(&scene), status);
+    }
+}
+
 /// The former primary returns, and receives the others' reports before their Raft log.
 #[test]
 fn a_former_primary_that_knows_of_a_later_epoch_is_not_read() {
