@@ -184,6 +184,15 @@ pub(super) fn await_running(view: &View<'_>, record: &Record, name: &MemberName)
 }
 
 pub(super) fn await_stopped(view: &View<'_>, record: &Record, name: &MemberName) -> Checked {
+    if view
+        .state
+        .members
+        .get(name)
+        .is_some_and(|it| !it.tags.stopped)
+    {
+        let text = format!("{name} was started again meanwhile, for example by a restore");
+        return Ok(fail(RefusalCode::ChangedMeanwhile, text));
+    }
     let (report, evidence) = view.report_since(name, record.version)?;
     if evidence.processes != Processes::None {
         return unfinished(report).map_err(|why| Obstacle::new(RefusalCode::Failed, why.text));

@@ -272,6 +272,16 @@ fn a_stop_needs_a_later_report_without_processes() {
 }
 
 #[test]
+fn a_stop_fails_if_a_restore_starts_the_member_meanwhile() {
+    let mut scene = cluster();
+    start_change(&mut scene, Change::Stop([name(3)].into()));
+    let member = scene.state.members.get_mut(&name(3)).expect("a member");
+    member.tags.stopped = false;
+    scene.evidence(3).processes = Processes::None;
+    scene.assert_ends(OutcomeKind::Failed, "changed_meanwhile");
+}
+
+#[test]
 fn a_start_fails_if_the_replica_exits_while_it_catches_up() {
     let mut scene = cluster();
     start_change(&mut scene, Change::Start([name(3)].into()));
