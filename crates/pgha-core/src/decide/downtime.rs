@@ -40,7 +40,7 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         && local.gate_open == Some(own.epoch)
         && local.wal_advanced_at > since
         && local.wal_advanced_at <= since + LOGIN_WAIT_MAX
-        && since.since(own.at) < STALL_MIN
+        && local.wal_advanced_at.since(own.at) <= STALL_MIN
     {
         own.at = own.at.max(local.wal_advanced_at);
     }
@@ -102,9 +102,10 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
             .filter(|it| set.lists(&it.standby))
             .count()
     });
-    // PostgreSQL may have hung between the last probe and the opening of the gate.
+    // PostgreSQL may have hung between the last probe and the opening or reopening of the gate.
+    let reopened_at = local.lease.last_gap.map(|gap| gap.ended);
     let serves = local.gate_open == Some(epoch)
-        && probe.map(|it| it.at) >= local.gate_opened_at
+        && probe.map(|it| it.at) >= local.gate_opened_at.max(reopened_at)
         && local.lease.holds(epoch)
         && local.stopping.is_none()
         && why.state != MemberState::Stopping

@@ -310,6 +310,12 @@ fn commits_after_a_stop_request_are_no_downtime() {
     scene.local.wal_advanced_at = NOW + Duration::from_secs(1);
     let last = scene.own_report().last_writable.map(|it| it.at);
     assert_eq!(last, Some(requested), "no session is left by then");
+
+    let stalled = requested - Duration::from_secs(1);
+    scene.local.last_writable.as_mut().expect("set").at = stalled;
+    scene.local.wal_advanced_at = NOW;
+    let last = scene.own_report().last_writable.map(|it| it.at);
+    assert_eq!(last, Some(stalled), "one WAL record does not undo a stall");
 }
 
 #[test]
@@ -339,10 +345,17 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
 fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
     let mut scene = super::primary::serving_with(Vec::new());
     scene.state.level = crate::Level::V0_5;
-    scene.local.gate_opened_at = Some(NOW);
-    for (age_ms, basis) in [(10, None), (0, Some(Basis::Serving))] {
-        scene.local.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(age_ms);
-        assert_eq!(scene.own_report().last_writable.map(|it| it.basis), basis);
+    let gap = crate::lease::Gap {
+        ended: NOW,
+        length: Duration::from_secs(4),
+    };
+    for opening in [(Some(NOW), None), (None, Some(gap))] {
+        (scene.local.gate_opened_at, scene.local.lease.last_gap) = opening;
+        for (age_ms, basis) in [(10, None), (0, Some(Basis::Serving))] {
+            scene.local.probe.as_mut().expect("it answers").at =
+                NOW - Duration::from_millis(age_ms);
+            assert_eq!(scene.own_report().last_writable.map(|it| it.basis), basis);
+        }
     }
 }
 
