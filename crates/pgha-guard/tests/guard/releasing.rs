@@ -179,7 +179,11 @@ fn a_release_without_a_sidecar_waits_until_every_process_exits_and_no_longer() {
     // This holds the killed process up before it exits, as a stuck disk does.
     let (child, traced) = traced_child(&world, &mut sidecar, ptrace::Options::PTRACE_O_TRACEEXIT);
     sidecar.kill();
-    let held = waitpid(traced, None);
+    // The guard stops the tree before it kills it, and the tracer may see that first.
+    let mut held = waitpid(traced, None);
+    while held == Ok(WaitStatus::Stopped(traced, Signal::SIGSTOP)) {
+        held = waitpid(traced, None);
+    }
     assert!(matches!(held, Ok(WaitStatus::PtraceEvent(..))), "{held:?}");
     std::thread::sleep(Duration::from_millis(200));
     // On older kernels the guard's second SIGKILL ends the hold.
