@@ -60,6 +60,7 @@ impl Scratch {
 pub fn mount_unavailable_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     let mounted = || -> anyhow::Result<()> {
+        anyhow::ensure!(nix::unistd::Uid::effective().is_root(), "mounts need root");
         // The sweep finds it by this name.
         let directory = tempfile::Builder::new()
             .prefix(&sweep::prefix())
