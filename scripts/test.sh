@@ -19,6 +19,12 @@ background=
 status=0
 # Tests wait by retrying, and each failed attempt would capture a backtrace. Panics still print one.
 export RUST_LIB_BACKTRACE=0
+# The user's own connection settings, locale and .psqlrc must not reach the tests' clients.
+for name in "${!PG@}" "${!LC_@}"; do
+    [[ $name == PGHA_* ]] || unset "$name"
+done
+unset LANGUAGE PGHA_ENDPOINTS PGHA_IDENTITY PGHA_SECRET PGHA_SECRET_FILE
+export LANG=C.UTF-8 PSQLRC=/dev/null
 # Always the whole workspace: fewer packages would change the dependencies' features and rebuild them.
 workspace=(--workspace --locked)
 unit=(--lib --bins --test manual --test released --test scripts)

@@ -70,6 +70,7 @@ impl Account {
         command
             .env_clear()
             .env("HOME", &self.home)
+            .env("PSQLRC", "/dev/null")
             .env("LC_ALL", "C.UTF-8");
         for kept in ["PATH", "RUST_LOG", "RUST_BACKTRACE", BIN_DIR] {
             if let Some(value) = std::env::var_os(kept) {
