@@ -26,7 +26,8 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// Prints directly to stderr, since the test runner hides the output of passing tests.
 fn print_uncaptured(text: &str) {
-    let _closed = writeln!(std::io::stderr(), "{text}");
+    // One write, so that the test runner's output cannot split the line.
+    let _closed = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 fn threads() -> usize {
