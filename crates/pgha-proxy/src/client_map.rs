@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Lines have a fixed length, so each can be written independently. Fits two IPv6 addresses with
 /// ports.
@@ -23,9 +23,13 @@ const LINE_BYTES: usize = 100;
 /// The alias address that PostgreSQL sees, and the client's real address.
 pub(crate) type AddressPair = (SocketAddr, SocketAddr);
 
+/// The number of a line, its new text, and a channel that is closed once it is written.
+type Update = (u64, String, oneshot::Sender<()>);
+
 /// The client map file, and an optional listener for new sessions.
 pub struct ClientMap {
-    file: File,
+    /// A thread writes the file, so that a hung disk cannot block the ports.
+    updates: mpsc::UnboundedSender<Update>,
     lines: Mutex<Lines>,
     listener: Mutex<Option<mpsc::Sender<AddressPair>>>,
 }
@@ -36,6 +40,17 @@ struct Lines {
     next: u64,
     /// The number of sessions per client address.
     sessions: HashMap<IpAddr, u64>,
+}
+
+impl Lines {
+    /// Counts a new session of `client`, and returns a free line for it.
+    fn take(&mut self, client: IpAddr) -> u64 {
+        *self.sessions.entry(client).or_default() += 1;
+        self.free.pop().unwrap_or_else(|| {
+            self.next += 1;
+            self.next - 1
+        })
+    }
 }
 
 /// A session; its line is cleared when this is dropped.
@@ -50,8 +65,11 @@ impl ClientMap {
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
+        let (file, (updates, received)) = (options.open(path)?, mpsc::unbounded_channel());
+        let writer = std::thread::Builder::new().name("client map".to_owned());
+        writer.spawn(move || write_lines(&file, received))?;
         Ok(Self {
-            file: options.open(path)?,
+            updates,
             lines: Mutex::default(),
             listener: Mutex::default(),
         })
@@ -72,35 +90,39 @@ impl ClientMap {
         clients
     }
 
-    pub(crate) fn register(
+    /// Returns once the session is in the file.
+    pub(crate) async fn register(
         self: &Arc<Self>,
         alias: SocketAddr,
         client: SocketAddr,
     ) -> ClientMapEntry {
-        let mut lines = self.lines.lock();
-        let line = lines.free.pop().unwrap_or_else(|| {
-            lines.next += 1;
-            lines.next - 1
-        });
-        *lines.sessions.entry(client.ip()).or_default() += 1;
-        drop(lines);
+        let line = self.lines.lock().take(client.ip());
         let fields = [alias, client].map(|address| format!("{} {}", address.ip(), address.port()));
-        self.write(line, &fields.join(" "));
-        let listener = self.listener.lock();
-        if let Some(listener) = listener.as_ref() {
+        let written = self.write(line, fields.join(" "));
+        if let Some(listener) = self.listener.lock().as_ref() {
             let _ = listener.try_send((alias, client));
         }
-        ClientMapEntry {
+        // It frees the line if the wait is canceled.
+        let entry = ClientMapEntry {
             map: Arc::clone(self),
             line,
             client: client.ip(),
-        }
+        };
+        let _closed = written.await;
+        entry
     }
 
-    fn write(&self, line: u64, text: &str) {
+    fn write(&self, line: u64, text: String) -> oneshot::Receiver<()> {
+        let (done, written) = oneshot::channel();
+        let _ = self.updates.send((line, text, done));
+        written
+    }
+}
+
+fn write_lines(file: &File, mut updates: mpsc::UnboundedReceiver<Update>) {
+    while let Some((line, text, _done)) = updates.blocking_recv() {
         let text = format!("{text:<width$}\n", width = LINE_BYTES - 1);
-        let at = line * LINE_BYTES as u64;
-        if let Err(error) = self.file.write_all_at(text.as_bytes(), at) {
+        if let Err(error) = file.write_all_at(text.as_bytes(), line * LINE_BYTES as u64) {
             tracing::debug!(%error, "could not record the client address of a session");
         }
     }
@@ -108,7 +130,7 @@ impl ClientMap {
 
 impl Drop for ClientMapEntry {
     fn drop(&mut self) {
-        self.map.write(self.line, "");
+        drop(self.map.write(self.line, String::new()));
         let mut lines = self.map.lines.lock();
         lines.free.push(self.line);
         if let Entry::Occupied(mut sessions) = lines.sessions.entry(self.client) {
@@ -124,8 +146,8 @@ impl Drop for ClientMapEntry {
 mod tests {
     use super::*;
 
-    #[test]
-    fn lines_are_reused() {
+    #[tokio::test]
+    async fn lines_are_reused() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("clients");
         let map = Arc::new(ClientMap::open(&path).expect("a file"));
@@ -136,15 +158,14 @@ mod tests {
             let lines = text.lines().map(str::trim_end);
             lines.map(str::to_owned).collect()
         };
-        let first = map.register(alias, client);
-        let second = map.register(alias, address("192.0.2.7:1"));
+        let first = map.register(alias, client).await;
+        let second = map.register(alias, address("192.0.2.7:1")).await;
         let of_first = "127.64.0.1 40000 2001:db8::7 41000";
         assert_eq!(lines(), [of_first, "127.64.0.1 40000 192.0.2.7 1"]);
         drop(second);
-        assert_eq!(lines(), [of_first, ""]);
         assert_eq!(map.busiest(5), [(client.ip(), 1)]);
         drop(first);
-        let _third = map.register(alias, client);
+        let _third = map.register(alias, client).await;
         assert_eq!(lines(), [of_first, ""]);
     }
 }

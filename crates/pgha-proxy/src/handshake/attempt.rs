@@ -101,10 +101,12 @@ async fn try_candidate(
             (header.unwrap_or_default(), None)
         }
     };
-    let client_entry = match (&address, &shared.client_map, client.origin) {
-        (Address::Postgres(_), Some(client_map), Some(client)) => {
-            let alias = server.local_addr().ok();
-            alias.map(|alias| client_map.register(alias, client))
+    let addresses = server.local_addr().ok().zip(client.origin);
+    let client_entry = match (&address, &shared.client_map, addresses) {
+        (Address::Postgres(_), Some(client_map), Some((alias, client))) => {
+            let registered = client_map.register(alias, client);
+            let registered = tokio::time::timeout(shared.limits.answer_timeout, registered).await;
+            Some(registered.map_err(|_| failed(&"its disk is not responding"))?)
         }
         _ => None,
     };
