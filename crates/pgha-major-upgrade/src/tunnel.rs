@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use pgha_core::MemberName;
 use pgha_data::config::{Conninfo, replication_options};
+use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, RemoteStream, bytes, receive, send};
@@ -74,10 +75,12 @@ impl Tunnel {
         major: u32,
     ) -> anyhow::Result<Self> {
         let location = shadow_location(server);
-        location.create()?;
         let path = location.run_dir.join(format!(".s.PGSQL.{PORT}"));
-        let _absent = std::fs::remove_file(&path);
-        let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
+        let listener = blocking_io(|| {
+            location.create()?;
+            let _absent = std::fs::remove_file(&path);
+            UnixListener::bind(&path).with_context(|| path.display().to_string())
+        })?;
         let streams = Arc::<Streams>::default();
         let (node, member, shared_streams) =
             (Arc::clone(node), member.clone(), Arc::clone(&streams));

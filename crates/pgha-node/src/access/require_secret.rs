@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use parking_lot::Mutex;
 use pgha_core::ClusterState;
+use pgha_data::files::blocking_io;
 use pgha_raft::RaftNode;
 use pgha_runtime::net;
 use tonic::{Code, Status};
@@ -82,15 +83,17 @@ pub fn watch_settings(
         access.revoked.lock().clone_from(&state.revoked_identities);
         let closed = state.settings.require_secret;
         let was_open = access.is_open.swap(!closed, Ordering::Relaxed);
-        if was_open == closed || closed != is_closed(&data_dir) {
-            let written = write(&data_dir, closed);
+        if was_open == closed || closed != blocking_io(|| is_closed(&data_dir)) {
+            let written = blocking_io(|| write(&data_dir, closed));
             written.unwrap_or_else(|error| tracing::warn!(%error, "could not write {FILE}"));
         }
     };
     apply(&state.borrow_and_update().state);
     Some(async move {
         while state.changed().await.is_ok() {
-            apply(&state.borrow_and_update().state);
+            // A borrow would hold up Raft while the disk hangs.
+            let view = state.borrow_and_update().clone();
+            apply(&view.state);
         }
     })
 }

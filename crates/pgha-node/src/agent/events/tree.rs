@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pgha_core::decide::{Data, Failures, Tree};
 use pgha_core::{Lsn, Mono};
+use pgha_data::files::blocking_io;
 use pgha_guard::clock;
 
 use crate::adopt::describe_foreign_server;
@@ -43,7 +44,7 @@ impl Agent {
     /// directory too.
     fn create_tablespace_dir(&mut self, folder: &Path) {
         let path = folder.display();
-        if let Err(error) = std::fs::create_dir_all(folder) {
+        if let Err(error) = blocking_io(|| std::fs::create_dir_all(folder)) {
             let why = format!(
                 "could not create missing tablespace directory {path} ({error}): create it and \
                  chown it to the user that runs pgha"
