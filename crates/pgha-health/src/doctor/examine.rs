@@ -2,6 +2,7 @@
 //! member can check.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,6 +18,9 @@ use crate::HealthMonitor;
 
 /// A member that does not answer within this time counts as not tried.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for this member, which may be the only one. `doctor` has to reply within 10 seconds.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(8);
+const LOCAL_SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Parameters that decide how much memory PostgreSQL asks for at its start.
 const MEMORY_PARAMETERS: [&str; 5] = [
     "huge_page_size",
@@ -29,7 +33,7 @@ const MEMORY_PARAMETERS: [&str; 5] = [
 /// Examines all data members. With `changed` settings, finds why PostgreSQL would not start with
 /// them; without, everything that would prevent a takeover.
 pub async fn all_members(
-    monitor: &HealthMonitor,
+    monitor: &Arc<HealthMonitor>,
     changed: Option<&Settings>,
 ) -> BTreeMap<MemberName, v1::ExamineReply> {
     let Some(joined) = monitor.node.joined() else {
@@ -43,7 +47,7 @@ pub async fn all_members(
     let is_silent = |name: &MemberName| changed.is_none() && reports.report(name).is_none();
     let answers = members.map(|(name, member)| async move {
         let found = if *name == monitor.node.config.name {
-            examine_local(monitor, changed).await
+            examine_in_task(Arc::clone(monitor), changed.cloned()).await
         } else if is_silent(name) {
             v1::ExamineReply::default()
         } else {
@@ -59,6 +63,20 @@ pub async fn all_members(
         (name.clone(), found)
     });
     join_all(answers).await.into_iter().collect()
+}
+
+/// Examines this member in another task, which a hung disk may block.
+async fn examine_in_task(
+    monitor: Arc<HealthMonitor>,
+    changed: Option<Settings>,
+) -> v1::ExamineReply {
+    let within = match changed {
+        Some(_) => LOCAL_SETTINGS_TIMEOUT,
+        None => LOCAL_TIMEOUT,
+    };
+    let task = tokio::spawn(async move { examine_local(&monitor, changed.as_ref()).await });
+    let found = tokio::time::timeout(within, task).await;
+    found.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Each obstacle with the name of its member.

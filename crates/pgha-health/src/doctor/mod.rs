@@ -10,6 +10,7 @@ mod takeover;
 mod timing;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_config::Warning;
@@ -31,7 +32,7 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// Checks for current and imminent problems, and reports only those that a second check confirms.
 /// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
 /// unresponsive.
-pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
+pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
     let (takeover, links) = tokio::join!(Takeover::probe(monitor), probe_links(monitor, None));
     let reply = run_checks(monitor, &takeover, &links);
     if reply
@@ -76,7 +77,7 @@ pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
 
 /// What would keep a member from taking over. Each member does a trial start of PostgreSQL to find
 /// out.
-pub async fn takeover_obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
+pub async fn takeover_obstacles(monitor: &Arc<HealthMonitor>) -> BTreeMap<String, Finding> {
     let mut findings = Findings::default();
     Takeover::probe(monitor).await.check(monitor, &mut findings);
     findings.problems()

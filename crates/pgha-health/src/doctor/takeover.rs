@@ -1,6 +1,7 @@
 //! Whether each data member could take over, and what a change of primary would empty.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use pgha_core::MemberName;
 use pgha_core::profile::Readiness;
@@ -17,7 +18,7 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    pub(super) async fn probe(monitor: &HealthMonitor) -> Self {
+    pub(super) async fn probe(monitor: &Arc<HealthMonitor>) -> Self {
         let (examined, unlogged) = tokio::join!(
             examine::all_members(monitor, None),
             unlogged_tables(monitor, false)

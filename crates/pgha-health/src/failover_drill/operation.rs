@@ -1,5 +1,7 @@
 //! A failover drill as an operation: when it is accepted, and how it ends.
 
+use std::sync::Arc;
+
 use pgha_core::MemberName;
 use pgha_core::drill::DrillReport;
 use pgha_core::operation::{Lock, Outcome, Record};
@@ -30,7 +32,7 @@ pub(super) struct Drill {
 
 /// Accepts a drill on the primary. An error means that nothing was changed.
 pub(super) async fn start(
-    monitor: &HealthMonitor,
+    monitor: &Arc<HealthMonitor>,
     by: &str,
     allow_slot_loss: bool,
 ) -> Result<Drill, Status> {
@@ -65,7 +67,7 @@ impl Drill {
     /// Runs the drill, and records its outcome. An error means that the primary was not changed.
     pub(super) async fn run(
         self,
-        monitor: &HealthMonitor,
+        monitor: &Arc<HealthMonitor>,
         on_progress: &ProgressFn<'_>,
     ) -> Result<DrillReport, Status> {
         let joined = monitor.node.require_joined()?;
@@ -106,7 +108,7 @@ impl Drill {
     /// Returns the report, and the reason code in case it has faults.
     async fn test_cluster(
         &self,
-        monitor: &HealthMonitor,
+        monitor: &Arc<HealthMonitor>,
         joined: &Joined,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(DrillReport, RefusalCode), Status> {

@@ -2,6 +2,7 @@
 //! followed by a check of the clients.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -54,7 +55,7 @@ fn truncate(text: &str) -> String {
 pub(super) struct DrillRun<'a> {
     pub(super) task: &'a Task,
     pub(super) allow_slot_loss: bool,
-    pub(super) monitor: &'a HealthMonitor,
+    pub(super) monitor: &'a Arc<HealthMonitor>,
     pub(super) joined: &'a Joined,
     pub(super) on_progress: &'a ProgressFn<'a>,
     /// The expected epoch. After a change of primary that it did not request, the drill requests no

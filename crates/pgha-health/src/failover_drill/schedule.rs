@@ -65,7 +65,7 @@ async fn run_scheduler(monitor: Arc<HealthMonitor>) {
     }
 }
 
-async fn drill_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Result<()> {
+async fn drill_if_quiet(monitor: &Arc<HealthMonitor>, writes_max: u64) -> anyhow::Result<()> {
     let epoch = monitor.gate.open_epoch();
     let before = transactions(monitor).await;
     sleep(QUIET_PERIOD).await;

@@ -87,7 +87,7 @@ pub(super) fn command(
 /// certificate or memory may be missing on one member only, which would otherwise show at its next
 /// start. Returns the parameters that will need a restart, by member.
 pub(super) async fn try_on_members(
-    monitor: &HealthMonitor,
+    monitor: &Arc<HealthMonitor>,
     current: &Settings,
     changed: &Settings,
 ) -> Result<Restarts, Status> {
