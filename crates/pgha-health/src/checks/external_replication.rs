@@ -46,7 +46,7 @@ pub(super) async fn watch(
                 && !events.any(|event| event.kind == DIVERGED_EVENT && event.index >= primary.index)
             {
                 for Finding { text, hint } in divergence(state, &found) {
-                    record_event(monitor, DIVERGED_EVENT, &format!("{text}; {hint}")).await;
+                    record_event(&monitor.node, DIVERGED_EVENT, &format!("{text}; {hint}")).await;
                 }
             }
             if state.synchronous.is_some()
@@ -89,7 +89,7 @@ async fn make_subscriptions_synchronous(
         "set it to local to opt out",
     );
     if let Some(Finding { text, hint }) = &event {
-        record_event(monitor, "subscription", &format!("{text}; {hint}")).await;
+        record_event(&monitor.node, "subscription", &format!("{text}; {hint}")).await;
     }
     event.is_some()
 }

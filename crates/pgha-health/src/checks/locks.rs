@@ -103,7 +103,7 @@ async fn cancel(
     let why = single_line(&why);
     if sql::lock_queues::cancel_head(session, &tracked.queue, &why, STATEMENT_TIMEOUT).await? {
         monitor.checks.queue_heads_cancelled.fetch_add(1, Relaxed);
-        record_event(monitor, "lock_queue", &why).await;
+        record_event(&monitor.node, "lock_queue", &why).await;
     }
     Ok(())
 }

@@ -13,10 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pgha_core::Settings;
-use pgha_core::report::{Finding, LocalOperation};
-use pgha_core::text::single_line;
-use pgha_node::context::wall_clock;
-use pgha_node::operations::local_operations::record_operation;
+use pgha_core::report::Finding;
+pub(crate) use pgha_node::operations::local_operations::record_event;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
@@ -101,21 +99,6 @@ fn settings(monitor: &HealthMonitor) -> Settings {
     joined.map_or_else(Settings::default, |it| {
         it.raft.state().borrow().state.settings.clone()
     })
-}
-
-/// Records an automatic finding or action in the log and in `pgha-ctl events`.
-pub(crate) async fn record_event(monitor: &HealthMonitor, kind: &str, text: &str) {
-    let text = single_line(text);
-    tracing::warn!("{text}");
-    let joined = monitor.node.joined();
-    let operation = LocalOperation {
-        index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
-        at: wall_clock(),
-        by: "pgha".to_owned(),
-        kind: kind.to_owned(),
-        text,
-    };
-    record_operation(&monitor.node, operation).await;
 }
 
 /// The first `most` of `items`, and how many more there are.

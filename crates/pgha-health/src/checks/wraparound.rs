@@ -80,7 +80,7 @@ async fn terminate(
     monitor.checks.holders_terminated.fetch_add(1, Relaxed);
     let (max, name) = (settings.vacuum_hold_max, &monitor.node.config.name);
     let text = format!("vacuum.hold_max ({max}) exceeded on {name}: terminated {what}");
-    record_event(monitor, "vacuum_holder", &text).await;
+    record_event(&monitor.node, "vacuum_holder", &text).await;
     true
 }
 

@@ -180,7 +180,7 @@ async fn log_handovers(monitor: Arc<HealthMonitor>) {
         if let Some(text) = unlogged
             && logged.replace(handover.index) != Some(handover.index)
         {
-            record_event(&monitor, "unlogged", &text).await;
+            record_event(&monitor.node, "unlogged", &text).await;
         }
     }
 }

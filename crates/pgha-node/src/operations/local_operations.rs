@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use pgha_core::operation::Record;
 use pgha_core::report::LocalOperation;
+use pgha_core::text::single_line;
 use pgha_data::write_atomically;
 
-use crate::context::{Event, Node};
+use crate::context::{Event, Node, wall_clock};
 
 const FILE: &str = "orders.json";
 /// Small because every member report includes the stored operations.
@@ -23,6 +24,22 @@ pub async fn record_operation(node: &Node, operation: LocalOperation) {
     let path = path(node);
     let stored = tokio::task::spawn_blocking(move || add(&path, operation)).await;
     node.send(Event::LocalOperations(stored.unwrap_or_default()));
+}
+
+/// Records an automatic finding or action in the log and in `pgha-ctl events`.
+pub async fn record_event(node: &Node, kind: &str, text: &str) {
+    let text = single_line(text);
+    tracing::warn!("{text}");
+    let operation = LocalOperation {
+        index: node
+            .joined()
+            .map_or(0, |joined| joined.raft.state().borrow().applied_index()),
+        at: wall_clock(),
+        by: "pgha".to_owned(),
+        kind: kind.to_owned(),
+        text,
+    };
+    record_operation(node, operation).await;
 }
 
 /// Records the start of an operation that the cluster cannot record.

@@ -402,7 +402,7 @@ impl Scrubber {
             )),
         };
         if let Some((kind, text)) = event {
-            record_event(&self.monitor, kind, &text).await;
+            record_event(&self.monitor.node, kind, &text).await;
         }
         if self.state.corruption.is_none() {
             self.backoff_until = Instant::now() + PEER_RECHECK_DELAY;
