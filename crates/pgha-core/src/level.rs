@@ -30,8 +30,11 @@ impl Level {
     pub const V0_4: Self = Self(9);
     /// The level of release 0.5.0: operations with recorded outcomes, and downtime in the journal.
     pub const V0_5: Self = Self(10);
+    /// The level of release 0.6.0: members report their links and offer to replace a primary that
+    /// cannot commit, and a history file can hold a fork id.
+    pub const V0_6: Self = Self(11);
     /// The highest level that this binary supports.
-    pub const KNOWN: Self = Self::V0_5;
+    pub const KNOWN: Self = Self::V0_6;
 
     /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
     /// no field for it.
