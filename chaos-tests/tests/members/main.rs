@@ -63,3 +63,4 @@ mod synchronous;
 mod takeover;
 mod wait_command;
 mod web_ui;
+mod wraparound;

@@ -19,6 +19,7 @@ use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::Target;
+use pgha_postgres::session::forks_in_history;
 use pgha_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -210,6 +211,7 @@ async fn stage(
             return Err(why);
         }
     };
+    let in_history = forks_in_history(&recovery.data_dir, timeline, &state.lineage);
     let fork_ids = running
         .connect()
         .await?
@@ -220,7 +222,7 @@ async fn stage(
         until,
         target: Some(target.to_string()),
         at: now().try_into().unwrap_or_default(),
-        fork_ids: Some(fork_ids.into_iter().collect()),
+        fork_ids: Some(fork_ids.into_iter().chain(in_history).collect()),
         end,
         timeline,
         former: None,

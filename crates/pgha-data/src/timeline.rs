@@ -287,7 +287,21 @@ pub fn read_history(data_dir: &Path, timeline: TimelineId) -> Result<Vec<Ancesto
     parse_history(timeline, &history_text(data_dir, timeline)?)
 }
 
-fn history_text(data_dir: &Path, timeline: TimelineId) -> Result<String, TimelineError> {
+/// Adds `word` to the reason in the last line of a history file, which is free text.
+pub fn extend_reason(
+    data_dir: &Path,
+    timeline: TimelineId,
+    word: &str,
+) -> Result<(), TimelineError> {
+    let text = format!("{} {word}\n", history_text(data_dir, timeline)?.trim_end());
+    Ok(write_atomically(
+        &history_path(data_dir, timeline),
+        text.as_bytes(),
+    )?)
+}
+
+/// The content of a timeline's history file.
+pub fn history_text(data_dir: &Path, timeline: TimelineId) -> Result<String, TimelineError> {
     let path = history_path(data_dir, timeline);
     let text = read_if_present(&path)?.filter(|text| !text.is_empty());
     text.ok_or(TimelineError::NoHistory { path, timeline })

@@ -1,10 +1,17 @@
 //! Fork rows distinguish two timelines with the same number. Each promotion stores its fork id as a
 //! replication origin: a shared catalog row that is visible in every database and on every standby,
 //! and does not affect users (manual, chapter "Replication Progress Tracking").
+//!
+//! A row needs a transaction ID. At the wraparound stop there is none, so the name goes into the
+//! timeline's history file. A server that was promoted manually has written that file itself, and
+//! PostgreSQL never replaces it by its upstream's. Later timelines inherit the line.
 
+use std::path::Path;
 use std::time::Duration;
 
+use pgha_core::lineage::Lineage;
 use pgha_core::{ForkId, Lsn, TimelineId};
+use pgha_data::timeline::{self, TimelineError};
 use tokio_postgres::error::SqlState;
 
 use super::{Session, SessionError};
@@ -25,6 +32,48 @@ pub enum ForkRowError {
     /// The query failed.
     #[error(transparent)]
     Session(#[from] SessionError),
+    /// The history file could not be changed.
+    #[error(transparent)]
+    History(#[from] TimelineError),
+}
+
+impl ForkRowError {
+    /// Whether PostgreSQL assigns no transaction IDs, to avoid a wraparound.
+    pub fn is_wraparound_stop(&self) -> bool {
+        matches!(self, Self::Session(error) if error.is_code(&SqlState::PROGRAM_LIMIT_EXCEEDED))
+    }
+}
+
+/// Stores the fork id in the history file of a timeline that has just begun.
+pub fn store_fork_in_history(
+    data_dir: &Path,
+    timeline: TimelineId,
+    fork: &ForkId,
+) -> Result<(), ForkRowError> {
+    Ok(timeline::extend_reason(
+        data_dir,
+        timeline,
+        &fork_row_name(timeline, fork)?,
+    )?)
+}
+
+/// The fork ids in the history file of `timeline`, as far as `lineage` expects one. A standby cluster
+/// knows only the rows of its source.
+pub fn forks_in_history(
+    data_dir: &Path,
+    timeline: TimelineId,
+    lineage: &Lineage,
+) -> Vec<(TimelineId, ForkId)> {
+    let text = timeline::history_text(data_dir, timeline).unwrap_or_default();
+    let found = text.split_whitespace().filter_map(parse_fork_row);
+    found
+        .filter(|(timeline, _)| {
+            lineage
+                .forks
+                .get(timeline)
+                .is_some_and(|it| !it.fork_id.as_str().is_empty())
+        })
+        .collect()
 }
 
 /// The name of the replication origin that stores a fork id.

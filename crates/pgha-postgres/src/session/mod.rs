@@ -42,7 +42,7 @@ pub use actions::SessionFilter;
 pub use clients::CLIENTS_FILE;
 pub use connect::{DEFAULT_DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
-pub use fork::{ForkRowError, fork_row_name};
+pub use fork::{ForkRowError, fork_row_name, forks_in_history, store_fork_in_history};
 pub use identify::{IdentifyCache, Identity};
 pub use response::SessionError;
 pub use response::with_timeout;

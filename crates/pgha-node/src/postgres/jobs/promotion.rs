@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use pgha_core::command::Opened;
 use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
-use pgha_core::{Epoch, Mono, StartKind};
+use pgha_core::{Epoch, Level, Mono, StartKind};
 use pgha_data::files::blocking_io;
 use pgha_data::{replayed_segment, restored, timeline};
 use pgha_guard::clock;
-use pgha_postgres::session::EndOfWal;
+use pgha_postgres::session::{EndOfWal, forks_in_history, store_fork_in_history};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::scripts::ScriptHook;
 
@@ -53,7 +53,10 @@ pub(super) async fn detach_and_read_end(context: &JobContext) -> anyhow::Result<
     session
         .stop_receiver(&data_dir, &mut settings, STOP_RECEIVER_TIMEOUT)
         .await?;
-    let (position, unreplayed) = read_position(session, &data_dir).await?;
+    let (mut position, unreplayed) = read_position(session, &data_dir).await?;
+    position.fork_ids.extend(blocking_io(|| {
+        forks_in_history(&data_dir, position.timeline, &context.state.lineage)
+    }));
     worker.server().refresh_collations(session, false).await;
     exclusive.settings = settings;
     Ok(JobDone::Settled {
@@ -204,9 +207,19 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
             tracing::warn!(%error, "a replica that has missed timeline {own} may need `pgha-ctl reinit`");
         }
     }
-    let fork_row_lsn = session
+    let stored = session
         .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_TIMEOUT)
-        .await?;
+        .await;
+    let fork_row_lsn = match stored {
+        // Only a primary can vacuum.
+        Err(error) if error.is_wraparound_stop() && context.state.level >= Level::V0_6 => {
+            blocking_io(|| {
+                store_fork_in_history(&server.layout.data_dir, record.timeline, &fork.fork_id)
+            })?;
+            session.flush_lsn(PROMOTE_TIMEOUT).await?
+        }
+        stored => stored?,
+    };
     if let Some(to) = declared_slots::min_wal_start(&context.state, record) {
         session.skip_wal_to(to, PROMOTE_TIMEOUT).await?;
     }
