@@ -200,6 +200,8 @@ test-deploy:
 proof: SEEDS ?= 100000
 proof: model-long members-long
 	$(CARGO) run --release --locked -p pgha-sim -- --seeds $(SEEDS)
+	$(CARGO) run --release --locked -p pgha-sim -- --mode liveness --seeds 20000
+	$(CARGO) run --release --locked -p pgha-sim -- --mode links
 
 # Those of the tests with real members that take minutes.
 members-long:

@@ -34,7 +34,7 @@ macro_rules! kinds {
 kinds! {
     Action {
         Adopt HoldLease DropLease OpenGate DrainGate CloseGate StartStandby StartAttached StartPrimary Assume
-        Stop Follow ExpectTimeline Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair RequestFetch PausePools DisconnectIdle
+        Stop Follow ExpectTimeline Begin CancelJob Abandon StepDown UnblockReplay KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair RequestFetch PausePools DisconnectIdle
         Release Propose TransferLeadership Synchronize ReconnectStandbys Maintain Withdraw
     }
     JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint CountCommits InstallRestore RevertRestore }

@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use clap::Parser;
 use pgha_sim::checkers::coverage;
+use pgha_sim::faults::link_cases::LinkCase;
+use pgha_sim::faults::profile::Mode;
 use pgha_sim::model::Options;
 use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Outcome, Summary, run_many, run_with};
@@ -16,6 +18,9 @@ use pgha_sim::shrink::shrink;
 #[derive(Parser, Debug)]
 #[command(version)]
 struct Arguments {
+    /// The kind of run.
+    #[arg(long, value_enum, default_value_t)]
+    mode: Mode,
     /// Run this seed and print what happens.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
@@ -25,9 +30,9 @@ struct Arguments {
     /// Play this script, and print what happens and the text that it gives.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     script: Option<PathBuf>,
-    /// Run so many seeds and print a table.
-    #[arg(long, default_value_t = 100)]
-    seeds: u64,
+    /// Run so many seeds and print a table. The default is 100, or all combinations of links.
+    #[arg(long)]
+    seeds: Option<u64>,
     /// The first of them.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -67,12 +72,13 @@ fn main() -> ExitCode {
             }
         };
     }
+    let options = Options {
+        mode: arguments.mode,
+        mutant: arguments.mutant,
+        tracing: arguments.seed.is_some(),
+        only: arguments.only.map(|only| only.into_iter().collect()),
+    };
     if let Some(seed) = arguments.seed {
-        let options = Options {
-            mutant: arguments.mutant,
-            tracing: true,
-            only: arguments.only.map(|only| only.into_iter().collect()),
-        };
         return run_one_seed(seed, &options);
     }
     let threads = arguments
@@ -82,18 +88,23 @@ fn main() -> ExitCode {
     let started = Instant::now();
     let summary = run_many(
         arguments.from,
-        arguments.seeds,
+        arguments.seeds.unwrap_or(match options.mode {
+            Mode::Links => LinkCase::COUNT,
+            Mode::Safety | Mode::Liveness => 100,
+        }),
         threads,
-        arguments.mutant,
+        &options,
         arguments.failures.max(1),
     );
     print_summary(&summary, started.elapsed().as_secs_f64());
-    for seed in summary.failures.keys() {
+    let is_safety = options.mode == Mode::Safety;
+    for seed in summary.failures.keys().filter(|_| is_safety) {
         if let Some(shrunk) = shrink(*seed, arguments.mutant) {
             println!("\n{shrunk}");
         }
     }
-    let check_coverage = summary.runs >= coverage::RUNS_MIN && arguments.mutant.is_none();
+    let check_coverage =
+        is_safety && summary.runs >= coverage::RUNS_MIN && arguments.mutant.is_none();
     let gaps = match check_coverage {
         true => coverage::gaps(&summary),
         false => Vec::new(),

@@ -1,7 +1,7 @@
 //! Mutation testing: deliberate bugs that the simulator must detect.
 
 use crate::faults::fault::{Fault, PermanentFault};
-use crate::faults::profile::Profile;
+use crate::faults::profile::{Mode, Profile};
 use crate::time::SECOND;
 
 /// A deliberately injected bug.
@@ -109,11 +109,13 @@ pub enum Mutant {
     AsyncPublishedAsSync,
     /// The end of the latest recovery is published for earlier restarts too.
     RecoveryEndReused,
+    /// The members do not report their links, as below feature level 11.
+    LinksUnreported,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -162,6 +164,7 @@ impl Mutant {
         Self::UnknownLossIsNone,
         Self::AsyncPublishedAsSync,
         Self::RecoveryEndReused,
+        Self::LinksUnreported,
     ];
 
     /// The profile of runs that can expose this mutant; `None` if any run can.
@@ -209,6 +212,12 @@ impl Mutant {
             Self::KilledAtTheLapse | Self::SilenceCountedOn => {
                 Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES))
             }
+            Self::LinksUnreported => Some(Profile {
+                mode: Mode::Liveness,
+                chaos_duration: 12 * SECOND,
+                synchronous: true,
+                ..Profile::calm()
+            }),
             Self::ReadUncompared => only(&[Fault::HandPromotion]),
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),
             // A replica with such a copy becomes primary before its consumer has read more.
@@ -268,6 +277,7 @@ impl Mutant {
             | Self::GuardUnburied => &["P5 "],
             Self::AlonePermanently => &["P1 ", "P5 "],
             Self::KilledAtTheLapse => &["P15 "],
+            Self::LinksUnreported => &["P22 "],
             Self::UnknownLossIsNone => &["P16 continuity: flushed WAL"],
             Self::AsyncPublishedAsSync => &["P16 continuity: an acknowledged commit"],
             Self::RecoveryEndReused => &["P16 continuity: the WAL differs"],

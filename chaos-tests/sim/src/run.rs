@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 
 use crate::checkers::failure::Failure;
 use crate::checkers::simulation::Simulation;
-use crate::faults::profile::PlannedFault;
+use crate::faults::link_cases::LinkCase;
+use crate::faults::profile::{Mode, PlannedFault};
 use crate::model::{Options, Shape};
 use crate::mutant::Mutant;
 
@@ -27,8 +28,11 @@ pub struct Outcome {
 }
 
 /// The cluster shape for a seed: usually three members, otherwise five, two with a witness, or one.
-pub fn shape_of(seed: u64) -> Shape {
+pub(crate) fn shape_of(seed: u64, mode: Mode) -> Shape {
     let (data, witnesses) = match seed % 10 {
+        _ if mode == Mode::Links && LinkCase::nth(seed).has_witness => (2, 1),
+        _ if mode == Mode::Links => (3, 0),
+        9 if mode == Mode::Liveness => (4, 1),
         6 => (5, 0),
         7 | 8 => (2, 1),
         9 => (1, 0),
@@ -49,7 +53,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>, tracing: bool) -> Outcome {
 
 /// Runs one seed with the given options.
 pub fn run_with(seed: u64, options: &Options) -> Outcome {
-    let mut simulation = Simulation::new(seed, shape_of(seed), options);
+    let mut simulation = Simulation::new(seed, shape_of(seed, options.mode), options);
     while simulation.step() {}
     #[allow(clippy::cast_precision_loss)]
     let seconds = simulation.world.now as f64 / 1e9;
@@ -68,7 +72,7 @@ pub fn run_many(
     from: u64,
     count: u64,
     threads: usize,
-    mutant: Option<Mutant>,
+    options: &Options,
     failures_max: usize,
 ) -> Summary {
     let next = AtomicU64::new(from);
@@ -82,7 +86,7 @@ pub fn run_many(
                     if seed >= from + count {
                         return;
                     }
-                    let outcome = run(seed, mutant, false);
+                    let outcome = run_with(seed, options);
                     let mut summary = summary.lock();
                     summary.add(outcome);
                     if summary.failures.len() >= failures_max {

@@ -65,8 +65,8 @@ pub fn shrink(seed: u64, mutant: Option<Mutant>) -> Option<ShrunkRun> {
     let mut attempt = |left: &[usize]| {
         let options = Options {
             mutant,
-            tracing: false,
             only: Some(left.iter().copied().collect::<BTreeSet<_>>()),
+            ..Options::default()
         };
         runs += 1;
         let outcome = run_with(seed, &options).failure;

@@ -3,9 +3,10 @@
 use std::io::Write;
 use std::num::NonZeroUsize;
 
-use pgha_sim::checkers::coverage::{EVENTFUL, gaps, table};
+use pgha_sim::checkers::coverage::{EVENTFUL, NO_SAFE_PRIMARY, gaps, table};
 use pgha_sim::checkers::failure::Failure;
-use pgha_sim::faults::profile::Profile;
+use pgha_sim::faults::link_cases::LinkCase;
+use pgha_sim::faults::profile::{Mode, Profile};
 use pgha_sim::model::Options;
 use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Summary, run, run_many, run_with};
@@ -14,6 +15,8 @@ use pgha_sim::shrink::shrink;
 /// Takes 2 minutes on two cores; `make proof` runs more. Of ten seeds, six have three members, one
 /// has five, two have a witness and one has a single member.
 const SEEDS: u64 = 2200;
+/// Takes 30 seconds on two cores.
+const LIVENESS_SEEDS: u64 = 600;
 /// The first seed of a range that reaches full coverage.
 const FIRST_SEED: u64 = 0;
 /// The minimum number of eventful runs.
@@ -59,7 +62,7 @@ fn failures(summary: &Summary) -> String {
 
 #[test]
 fn every_invariant_holds_and_every_cluster_recovers() {
-    let summary = run_many(FIRST_SEED, SEEDS, threads(), None, 5);
+    let summary = run_many(FIRST_SEED, SEEDS, threads(), &Options::default(), 5);
     assert!(summary.failures.is_empty(), "{}", failures(&summary));
     assert_eq!(summary.runs, SEEDS);
     print_uncaptured(&table(&summary));
@@ -67,6 +70,28 @@ fn every_invariant_holds_and_every_cluster_recovers() {
     assert!(eventful >= EVENTFUL_MIN, "only {eventful} {EVENTFUL}");
     let uncovered = gaps(&summary);
     assert!(uncovered.is_empty(), "{uncovered:#?}");
+}
+
+/// Runs seeds in which faults last, and returns in how many of them commits had to resume.
+fn run_lasting(mode: Mode, seeds: u64) -> u64 {
+    let options = Options {
+        mode,
+        ..Options::default()
+    };
+    let summary = run_many(0, seeds, threads(), &options, 5);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    seeds - summary.counts.get(NO_SAFE_PRIMARY).copied().unwrap_or(0)
+}
+
+#[test]
+fn commits_resume_although_faults_last() {
+    assert!(run_lasting(Mode::Liveness, LIVENESS_SEEDS) > LIVENESS_SEEDS * 2 / 3);
+}
+
+/// `make proof` adds three data members, and the other modes.
+#[test]
+fn commits_resume_whichever_links_close_among_two_members_and_a_witness() {
+    assert!(run_lasting(Mode::Links, LinkCase::WITH_WITNESS) > LinkCase::WITH_WITNESS / 3);
 }
 
 /// P11: no lease is lost through a failed Raft leader, a slow log or a stalled disk.
@@ -92,8 +117,8 @@ fn shrunk_run_reproduces_the_failure() {
     assert!(shrunk.faults.len() < shrunk.planned, "{shrunk:?}");
     let options = Options {
         mutant,
-        tracing: false,
         only: Some(shrunk.faults.iter().map(|fault| fault.0).collect()),
+        ..Options::default()
     };
     let again = run_with(seed, &options).failure;
     assert_eq!(again.map(|(failure, _)| failure), Some(shrunk.failure.0));

@@ -31,6 +31,8 @@ pub enum Basis {
     SeenStopping,
     /// The primary was serving at the last contact, and may have continued.
     LastContact,
+    /// The primary kept its lease long after its last report, so its end is unknown.
+    Unobserved,
 }
 
 impl LastWritable {

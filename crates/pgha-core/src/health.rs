@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ use crate::{Lsn, Mono};
 
 /// The agent ticks at least once a second. After a longer gap the sidecar was paused.
 const TICK_GAP_MAX: Duration = Duration::from_millis(1500);
+/// More than fit into `primary_hang_ms`.
+const INTERRUPTIONS_MAX: usize = 64;
 /// A start or a shutdown of PostgreSQL flushes about this many files, one after the other.
 const FLUSHES: u32 = 30;
 /// A longer flush was a stall, and does not predict the next one.
@@ -57,6 +60,15 @@ pub struct HealthReport {
     pub logins_fail: bool,
     /// It is becoming primary or handing over, and has made progress within the time allowed.
     pub advances: bool,
+    /// A write to its Raft store is overdue, so it can neither vote nor follow the log.
+    #[serde(skip_serializing_if = "crate::member::is_false")]
+    pub store_stalls: bool,
+    /// A probe of its PostgreSQL or a flush of its disk is overdue.
+    #[serde(skip_serializing_if = "crate::member::is_false")]
+    pub is_late: bool,
+    /// A query blocks its WAL replay.
+    #[serde(skip_serializing_if = "crate::member::is_false")]
+    pub replay_blocked: bool,
 }
 
 /// The first and the last of consecutive observations.
@@ -83,9 +95,11 @@ pub struct Health {
     /// `primary_hang_ms`.
     timeout: Duration,
     last_tick: Option<Mono>,
-    running_since: Mono,
+    /// The latest pauses and suspensions, oldest first.
+    interruptions: VecDeque<Streak>,
     flush_time: Duration,
-    io_stalls: bool,
+    /// For how long the test write has been pending.
+    io_pending: Duration,
     disk: DiskState,
     /// Set while the disk is hung.
     disk_problem: Option<String>,
@@ -112,9 +126,9 @@ impl Health {
         Self {
             timeout,
             last_tick: None,
-            running_since: Mono::ZERO,
+            interruptions: VecDeque::new(),
             flush_time: Duration::ZERO,
-            io_stalls: false,
+            io_pending: Duration::ZERO,
             disk: DiskState::Unknown,
             disk_problem: None,
             unsteady_until: Mono::ZERO,
@@ -132,29 +146,34 @@ impl Health {
 
     /// Evaluates the observations so far. Call this before each decision.
     pub fn tick(&mut self, now: Mono, suspended: bool, io: &DiskIo) {
-        let paused = self
-            .last_tick
-            .replace(now)
-            .is_some_and(|at| now > at + TICK_GAP_MAX);
-        if paused || suspended {
-            self.running_since = now;
+        let before = self.last_tick.replace(now).unwrap_or(now);
+        if now > before + TICK_GAP_MAX || suspended {
+            match self.interruptions.back_mut() {
+                Some(last) if last.last == before => last.last = now,
+                _ => self.interruptions.push_back(Streak {
+                    first: before,
+                    last: now,
+                }),
+            }
+            self.interruptions
+                .drain(..self.interruptions.len().saturating_sub(INTERRUPTIONS_MAX));
             (self.wal_waits, self.logins) = (None, None);
         }
         self.flush_time = io.flushed_in.unwrap_or(self.flush_time);
         let pending = io.pending.as_ref();
-        self.io_stalls = pending.is_some_and(|(since, _)| now.since(*since) >= self.timeout / 2);
-        if self.io_stalls {
+        self.io_pending = pending.map_or(Duration::ZERO, |(since, _)| now.since(*since));
+        if self.io_stalls() {
             // The disk is the cause, and no restart helps.
             self.logins = None;
         }
-        if self.io_stalls || self.logins.is_some() {
+        if self.io_stalls() || self.logins.is_some() {
             self.explained_at = now;
         }
         let wal_waited = self.wal_waits.map(|(streak, _)| streak.length());
-        if self.io_stalls || wal_waited >= Some(self.timeout / 2) {
+        if self.io_stalls() || wal_waited >= Some(self.timeout / 2) {
             self.unsteady_until = now + self.timeout;
         }
-        let io_hangs = pending.filter(|(since, _)| now >= self.wait_start(*since) + self.timeout);
+        let io_hangs = pending.filter(|(since, _)| self.running_time(*since, now) >= self.timeout);
         self.disk_problem = io_hangs.map(|(_, problem)| problem.clone()).or_else(|| {
             (wal_waited >= Some(self.timeout))
                 .then(|| "pending WAL is not being flushed".to_owned())
@@ -174,14 +193,36 @@ impl Health {
 
     /// Returns true if a test write has been pending for half of `primary_hang_ms`. Any other I/O
     /// would block too.
-    pub const fn io_stalls(&self) -> bool {
-        self.io_stalls
+    pub fn io_stalls(&self) -> bool {
+        self.io_pending >= self.timeout / 2
+    }
+
+    /// For how long the test write has been pending.
+    pub(crate) const fn io_pending(&self) -> Duration {
+        self.io_pending
+    }
+
+    /// `primary_hang_ms`.
+    pub(crate) const fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// The time from which a wait that began at `since` counts: not before the end of the last
     /// pause or suspension.
     pub fn wait_start(&self, since: Mono) -> Mono {
-        since.max(self.running_since)
+        self.interruptions
+            .back()
+            .map_or(since, |it| since.max(it.last))
+    }
+
+    /// The time from `since` to `now` without the pauses and suspensions. If each of them restarted the
+    /// count, packet loss could hide a hang forever.
+    fn running_time(&self, since: Mono, now: Mono) -> Duration {
+        let lost = self
+            .interruptions
+            .iter()
+            .map(|it| it.last.since(it.first.max(since)));
+        now.since(since).saturating_sub(lost.sum())
     }
 
     /// Returns true if PostgreSQL has been silent for too long. A primary's silence does not count
@@ -192,7 +233,7 @@ impl Health {
             true => since.max(self.explained_at),
             false => since,
         };
-        now.since(self.wait_start(since)) > self.timeout
+        self.running_time(since, now) > self.timeout
     }
 
     /// Notes a primary's flush position, and whether any process waits for it to advance.

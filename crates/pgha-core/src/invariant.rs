@@ -18,8 +18,8 @@ pub use data::{
 };
 pub use epochs::{
     GateView, StartView, check_command_epoch, check_monotonic, check_one_gate, check_one_lease,
-    check_primary_stable, check_sessions_kept, check_start, check_start_wait, check_vote_placement,
-    check_voters, check_wait_bounded,
+    check_primary_stable, check_progress, check_sessions_kept, check_start, check_start_wait,
+    check_vote_placement, check_voters, check_wait_bounded,
 };
 pub use loss::{
     LossBound, MissingWrite, check_loss_bounded, check_loss_reported, check_no_loss_in_place,
@@ -291,6 +291,16 @@ pub enum Violation {
     SiteNeeded {
         /// The site.
         site: String,
+    },
+    /// P22.
+    #[error(
+        "P22 progress: no commit within {most:?}, although a safe primary is possible: {members}"
+    )]
+    NoProgress {
+        /// The longest wait allowed.
+        most: Duration,
+        /// What each member does.
+        members: String,
     },
     /// P11.
     #[error("P11 role: epoch {epoch} began although nothing was taken from the primary")]

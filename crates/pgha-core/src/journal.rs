@@ -97,6 +97,15 @@ impl Restore {
 }
 
 impl Cause {
+    /// Why a primary released its lease to let another member commit. Later elections find such epochs
+    /// by this text.
+    pub const COMMITS_BLOCKED: &str = "commits were blocked, and another member could take over";
+
+    /// Whether the primary stepped down because its commits were blocked.
+    pub fn is_step_down(&self) -> bool {
+        matches!(self, Self::Released { why } if why == Self::COMMITS_BLOCKED)
+    }
+
     /// The machine-readable code.
     pub const fn code(&self) -> &'static str {
         match self {

@@ -139,12 +139,19 @@ impl Member {
             .find_map(|(holds, why)| holds.then_some(why))
     }
 
-    /// Whether the member can be a synchronous standby. A cascading replica cannot, because the
-    /// primary gets no feedback from it.
+    /// Whether the member can be a synchronous standby. A cascading replica is one only if it
+    /// streams from the primary after all.
     pub const fn can_be_sync_standby(&self) -> bool {
         let tags = &self.tags;
-        let is_near = tags.replicate_from.is_none() && tags.apply_delay_ms == 0;
-        is_near && !tags.no_sync && !tags.drained && !tags.stopped
+        tags.apply_delay_ms == 0 && !tags.no_sync && !tags.drained && !tags.stopped
+    }
+
+    /// Whether it is meant to stream from another member than `primary`.
+    pub fn cascades(&self, primary: &MemberName) -> bool {
+        self.tags
+            .replicate_from
+            .as_ref()
+            .is_some_and(|it| it != primary)
     }
 
     /// Whether it has a PostgreSQL.

@@ -68,7 +68,7 @@ reasons! {
     /// No member is known to hold the lease.
     NoPrimary => "no_primary", "the cluster has no primary: pgha elects one automatically unless the cluster is paused";
     /// Commits wait for unavailable standbys.
-    AwaitsStandbys => "awaits_standbys", "commits are waiting for synchronous standbys to connect: if this persists, start them or lower sync.count";
+    AwaitsStandbys => "awaits_standbys", "commits are waiting for synchronous standbys to connect: if this persists, start them, or allow commits with fewer standbys by `pgha-ctl settings set sync.mode=sync`";
     /// The members that may have the last commits are unreachable.
     StandbysMissing => "standbys_missing", "failover is blocked because only unreachable members may have the last acknowledged commits: start the old primary or the missing standbys, or accept the loss with `pgha-ctl failover --allow-data-loss --to MEMBER`";
     /// The cluster follows another one.

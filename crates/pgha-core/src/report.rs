@@ -2,6 +2,7 @@
 
 mod evidence;
 mod facts;
+mod links;
 mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,7 @@ pub use facts::{
     BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
     PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
 };
+pub use links::{CommitStall, Links, Offer, OfferKind, Port};
 pub use states::{MemberState, ReadStatus, Role, state_label};
 
 /// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
@@ -133,6 +135,12 @@ pub struct Standbys {
     /// The time of the journal's last step, if the gate opened only after the opening was committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routed_ms: Option<u64>,
+    /// Set while commits do not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall: Option<CommitStall>,
+    /// The roles and databases whose default `synchronous_commit` waits for no standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opted_out: Option<String>,
 }
 
 /// Everything that a member reports about itself.
@@ -264,6 +272,10 @@ pub struct MemberReport {
     /// The members that it has no steady contact with. Empty below feature level 10.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unreached: BTreeSet<MemberName>,
+    /// Its connections to the other members. Absent below feature level 11.
+    #[serde(default, deserialize_with = "known_word")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub links: Option<Links>,
     /// The member is cloning, or waiting for its turn to.
     #[serde(default)]
     pub wants_clone: bool,
@@ -402,6 +414,40 @@ impl MemberReport {
         self.health.disk == DiskState::Hung
     }
 
+    /// See [`Standbys::stall`].
+    pub fn commit_stall(&self) -> Option<CommitStall> {
+        self.standbys.as_ref()?.stall
+    }
+
+    /// Why it is unknown whether this primary completes commits, before that counts as a fault.
+    pub fn write_doubt(&self) -> Option<&'static str> {
+        let all = [
+            (
+                self.commit_stall().is_some(),
+                "its standbys have stopped confirming WAL",
+            ),
+            (
+                self.health.is_late,
+                "PostgreSQL or its disk is slow to respond",
+            ),
+            (self.free_space == FreeSpace::Exhausted, "its disk is full"),
+        ];
+        all.into_iter().find_map(|(is, why)| is.then_some(why))
+    }
+
+    /// Whether its test connections to this port of `name` fail.
+    pub fn cannot_connect(&self, name: &MemberName, port: Port) -> bool {
+        self.links.as_ref().is_some_and(|it| it.fails(name, port))
+    }
+
+    /// A coarse measure of the WAL that it has yet to replay: 0 below 32 MiB, and 1 more for each
+    /// doubling.
+    pub fn backlog_class(&self) -> u32 {
+        let both = self.replayed.zip(self.received);
+        let bytes = both.map_or(0, |(replayed, received)| replayed.bytes_behind(received));
+        (bytes >> 24).checked_ilog2().unwrap_or(0)
+    }
+
     /// Why it cannot take writes, whatever WAL it has.
     pub fn promotion_blocker(&self) -> Option<String> {
         if self.disk_hangs() {
@@ -493,6 +539,7 @@ impl MemberReport {
             clones_from: None,
             upstream: None,
             unreached: BTreeSet::new(),
+            links: None,
             wants_clone: false,
             wants_restart: false,
             clone_turn: None,

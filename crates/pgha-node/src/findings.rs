@@ -14,6 +14,10 @@ use crate::wake::Wake;
 /// The finding for a replica whose replay an operator has paused.
 pub(crate) const REPLAY_PAUSED: &str = "replay";
 
+/// The finding for a primary whose commits do not complete.
+pub const COMMITS_BLOCKED: &str = "commits";
+/// The finding for a primary that assigns no transaction IDs.
+pub const WRAPAROUND_STOP: &str = "wraparound";
 /// The finding for a member with corrupt pages.
 pub const CORRUPT_PAGES: &str = "pages";
 

@@ -12,6 +12,7 @@ use pgha_proto::v1;
 use pgha_raft::{RoleView, StateView};
 
 use crate::context::{Context, Joined};
+use crate::findings::{COMMITS_BLOCKED, WRAPAROUND_STOP};
 use crate::lag::lag_of;
 use crate::latency::slow_disks;
 use crate::operations::describe::reverted_setting;
@@ -114,6 +115,25 @@ pub fn sync_status(view: &StateView, reports: &LatestReports) -> v1::SyncStatus 
         keeps_commits: synchronous.is_some_and(|it| it.is_guaranteed && it.in_force.count() > 0),
         receiver: receiver.map(|receiver| receiver.0.clone()),
     }
+}
+
+/// Why the primary of `report` completes no commits, although it holds the lease.
+pub fn write_obstacle(report: &MemberReport) -> Option<Finding> {
+    if report.reason == Some(Reason::Hung) {
+        let text = report
+            .detail
+            .as_deref()
+            .unwrap_or("PostgreSQL is not responding");
+        let hint = "repair the primary's host; pgha fails over once a replica is known to be \
+                    healthy and to have the data";
+        return Some(Finding {
+            text: text.to_owned(),
+            hint: hint.to_owned(),
+        });
+    }
+    [COMMITS_BLOCKED, WRAPAROUND_STOP]
+        .iter()
+        .find_map(|name| report.findings.get(*name).cloned())
 }
 
 /// Whether the cluster is in `sync` mode, but has no second data member or WAL receiver to wait for.
@@ -248,7 +268,20 @@ fn explain_missing_primary(
     if let Some((reason, text)) = joined.cluster_reason(role) {
         return (Some(reason), Some(text));
     }
+    let is_renewed = |epoch| {
+        let reports = joined.latest_reports();
+        let grant = reports.report(joined.peers.me()).map(|it| &it.grant);
+        grant.is_some_and(|it| it.epoch == epoch && it.promised && !it.silent)
+    };
     let (reason, text) = match &view.state.phase {
+        Phase::Primary(record) if record.opened && is_renewed(record.epoch) => {
+            let name = &record.node;
+            let text = format!(
+                "{name} still renews its lease and may be accepting writes, but does not report \
+                 so: check that its Raft port is reachable"
+            );
+            (Reason::NoPrimary, text)
+        }
         Phase::Primary(record) if record.opened => (
             Reason::NoPrimary,
             format!("{} is unreachable or not accepting writes", record.node),

@@ -64,6 +64,24 @@ fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint.connect_timeout(CONNECT_TIMEOUT))
 }
 
+/// Opens `count` TCP connections to `address` at once, closes them, and returns how many failed.
+/// `None` if the name does not resolve, which says nothing about the host.
+pub async fn failed_connections(address: &str, count: usize, within: Duration) -> Option<usize> {
+    let resolved = Vec::from_iter(tokio::net::lookup_host(address).await.ok()?);
+    let attempts = std::iter::repeat_n(resolved, count).map(|resolved| async move {
+        let connected =
+            tokio::time::timeout(within, tokio::net::TcpStream::connect(&resolved[..])).await;
+        usize::from(!matches!(connected, Ok(Ok(_))))
+    });
+    Some(
+        tokio::task::JoinSet::from_iter(attempts)
+            .join_all()
+            .await
+            .into_iter()
+            .sum(),
+    )
+}
+
 /// Whether the connection was refused. Unlike a timeout, that proves that the process is gone.
 pub fn is_refused(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);

@@ -27,6 +27,8 @@ const ACTIONS_MAX: usize = 4;
 
 /// The name under which a run with [`CHANGES_MIN`] changes is counted.
 pub const EVENTFUL: &str = "run with three changes of primary";
+/// A run whose lasting faults rule out commits.
+pub const NO_SAFE_PRIMARY: &str = "no safe primary was possible";
 
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.

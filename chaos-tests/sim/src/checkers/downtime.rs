@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pgha_core::Epoch;
 
 use crate::checkers::Checkers;
+use crate::checkers::commits::journal_entry;
 use crate::checkers::failure::Failure;
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
@@ -71,9 +72,17 @@ impl Checkers {
         let lease = world.truth.settings.start_wait().as_millis() as u64;
         let tolerance = TOLERANCE_MS + lease / 3;
         let is_true = least <= reported + tolerance && reported <= most + tolerance;
-        // A hung agent observes nothing, while its gate may still pass commits.
-        let is_blind =
-            (0..world.nodes.len()).any(|it| world.has_permanent_fault(it, PermanentFault::Agent));
+        // A primary's hung agent observes nothing, while its gate may still pass commits.
+        let ends = [
+            last.map(|(it, _)| *it),
+            ended.map(|(it, _)| *it),
+            Some(epoch),
+        ]
+        .into_iter()
+        .flatten();
+        let mut primaries =
+            ends.filter_map(|it| world.index_of(journal_entry(world, it)?.primary.as_ref()?));
+        let is_blind = primaries.any(|it| world.has_permanent_fault(it, PermanentFault::Agent));
         if !is_true && !is_blind && !world.profile.excessive_drift {
             self.fail(
                 world,

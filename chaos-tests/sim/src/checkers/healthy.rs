@@ -93,7 +93,7 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     None
 }
 
-fn describe_members(world: &World) -> String {
+pub(super) fn describe_members(world: &World) -> String {
     let of = |node: &Node| {
         node.sidecar.as_ref().map_or_else(
             || format!("{}: down", node.name),

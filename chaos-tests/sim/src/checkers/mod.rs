@@ -17,6 +17,7 @@ mod loss_bound;
 mod major_upgrade;
 mod operations;
 mod outcomes;
+mod progress;
 mod promotion_choice;
 mod promotions;
 mod reads;
@@ -54,6 +55,7 @@ struct Checkers {
     reads: Reads,
     writable: downtime::WritableTimes,
     recovery: Recovery,
+    progress: progress::Progress,
     operations: OperationChecker,
     effects: outcomes::EffectsByOperation,
     /// The number of clones and rewinds that the permanently broken member has started.

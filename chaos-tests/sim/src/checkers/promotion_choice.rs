@@ -12,7 +12,9 @@ use pgha_core::{Phase, StartKind};
 
 use crate::checkers::Checkers;
 use crate::model::World;
+use crate::model::links::Port;
 use crate::model::reader::REPLAY_BLOCKED;
+use crate::model::sidecar::Sidecar;
 
 impl Checkers {
     /// Checks a proposed promotion: no member within the timeline history that has reported to the
@@ -66,12 +68,13 @@ impl Checkers {
             let further = data.timeline() == primary.parent
                 && (data.end() > primary.lsn || is_tied && is_readier);
             let in_history = world.is_in_history(other);
-            // Exempt a member that keeps failing, has a full disk or an integrity problem, or was
-            // excluded by an operator.
+            // Exempt a member that keeps failing, has bad links, a full disk or an integrity
+            // problem, or was excluded by an operator.
             let member = world.truth.members.get(&peer.report.name)?;
             let fails = world.truth.is_failing_repeatedly(&peer.report.name)
                 || !peer.report.is_healthy()
-                || member.no_failover_reason().is_some();
+                || member.no_failover_reason().is_some()
+                || has_bad_links(world, sidecar, &peer.report);
             (further && in_history && !fails && peer.report.name != primary.node)
                 .then(|| (peer.report.name.clone(), data.end()))
         });
@@ -149,4 +152,21 @@ impl Checkers {
             );
         }
     }
+}
+
+/// Whether the Raft leader knows that the member of `report` has lost half of the cluster, that its
+/// PostgreSQL is out of reach, or that it could not commit as primary.
+fn has_bad_links(world: &World, leader: &Sidecar, report: &MemberReport) -> bool {
+    let Some(links) = &report.links else {
+        return false;
+    };
+    let view = &leader.raft.view;
+    !view
+        .quorums
+        .reached(|id| view.voters.get(&id).is_some_and(|it| links.is_mutual(it)))
+        || leader
+            .peers
+            .values()
+            .any(|it| it.report.cannot_connect(&report.name, Port::Postgres))
+        || world.truth.has_failed_to_commit(&report.name)
 }

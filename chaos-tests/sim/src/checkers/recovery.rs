@@ -126,7 +126,9 @@ impl Checkers {
 
     /// Whether the run is finished.
     pub(super) fn is_over(&self, world: &World) -> bool {
-        (self.is_quiet(world) && world.broken_member.is_none()) || self.recovery.unrecoverable
+        (self.is_quiet(world) && world.broken_member.is_none())
+            || self.recovery.unrecoverable
+            || self.progress.is_over
     }
 
     fn is_quiet(&self, world: &World) -> bool {

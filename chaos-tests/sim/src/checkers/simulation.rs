@@ -75,6 +75,12 @@ impl Simulation {
     }
 
     fn watch_recovery(&mut self) {
+        if let Some(lasting) = &self.world.lasting {
+            let lost = self.checkers().watch_progress(&self.world, lasting);
+            return lost
+                .into_iter()
+                .for_each(|node| self.world.crash(node, true));
+        }
         let next = self.checkers().watch_recovery(&self.world);
         match next {
             RecoveryAction::Wait => {}

@@ -178,6 +178,10 @@ impl Checkers {
                 let destroyed = node.destroyed_at.is_some_and(|at| write.at <= at);
                 Some(match (destroyed, node.wal_held_open) {
                     _ if write.is_migrated => (missing, "loss of former data judged", false),
+                    // Only the former primary can make the report final, and it may stay away.
+                    _ if world.lasting.is_some() => {
+                        (missing, "loss under a lasting fault judged", false)
+                    }
                     (false, _) => (missing, "loss judged", true),
                     (true, true) => (missing, "loss of watched data judged", true),
                     (true, false) => (missing, "loss of destroyed data judged", false),

@@ -33,6 +33,8 @@ pub enum Fault {
     PairCut,
     /// One member does not receive the messages of another.
     OneWayCut,
+    /// A firewall drops the other members' connections to a member, or only those to PostgreSQL.
+    PortsClosed,
     /// A member is cut off from all others.
     NodeCut,
     /// Another raft leader is elected.
@@ -112,6 +114,27 @@ impl Fault {
     pub const SHARED_OUTAGES: [Self; 2] = [Self::NetworkDown, Self::AllFreeze];
     /// Faults that must not terminate any session (P15).
     pub const HICCUPS: [Self; 3] = [Self::NetworkDown, Self::AllFreeze, Self::RevokeLate];
+    /// Faults that destroy no data and change no setting. They precede the lasting ones.
+    pub const KEEPING_DATA: [Self; 17] = [
+        Self::SidecarDies,
+        Self::NodeDies,
+        Self::SidecarFreezes,
+        Self::NodeFreezes,
+        Self::PostgresDies,
+        Self::PostgresHangs,
+        Self::GuardDies,
+        Self::PairCut,
+        Self::OneWayCut,
+        Self::NodeCut,
+        Self::LeaderChanges,
+        Self::Switchover,
+        Self::Restart,
+        Self::DiskStalls,
+        Self::DataDiskStalls,
+        Self::ReplayHeld,
+        Self::NetworkDown,
+    ];
+
     /// Faults that occur in few runs and are planned separately.
     pub const RARE: [Self; 7] = [
         Self::Recovery,
@@ -124,7 +147,7 @@ impl Fault {
     ];
 
     /// All faults.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
         Self::NodeDiesDeciding,
@@ -164,6 +187,7 @@ impl Fault {
         Self::NetworkDown,
         Self::AllFreeze,
         Self::RevokeLate,
+        Self::PortsClosed,
     ];
 
     /// Whether the plan only arms the fault, which takes effect at the next decision or promotion,
@@ -212,6 +236,8 @@ impl Fault {
 pub enum Heal {
     /// The link carries messages again.
     Link(usize, usize),
+    /// The member's ports are open again.
+    Ports(usize),
     /// The sidecar resumes.
     Sidecar(usize),
     /// The node resumes.

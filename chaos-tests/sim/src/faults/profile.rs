@@ -14,9 +14,56 @@ const EXCESSIVE_DRIFT_FACTOR: i64 = 400;
 /// Synchronous replication is the default of new clusters.
 const SYNCHRONOUS_PERCENT: u32 = 70;
 
+/// The kind of run that a seed stands for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mode {
+    /// All faults heal in the end, and the whole cluster has to recover.
+    #[default]
+    Safety,
+    /// Only a core of members heals, and commits have to resume in time (P22).
+    Liveness,
+    /// Like `liveness`, but the seed is the number of a combination of closed links.
+    Links,
+}
+
+impl Mode {
+    /// The profile of a seed in this mode.
+    pub fn profile(self, seed: u64) -> Profile {
+        let rng = &mut StdRng::seed_from_u64(seed ^ 0x0011_FE55);
+        let profile = match self {
+            Self::Safety => Profile::from_seed(seed),
+            Self::Liveness => {
+                // Without earlier faults, more runs have a core that can take over.
+                let percent = if rng.random() { 30 } else { 0 };
+                let kinds = Fault::KEEPING_DATA
+                    .into_iter()
+                    .filter(|_| rng.random_ratio(percent, 100));
+                Profile {
+                    kinds: kinds.collect(),
+                    chaos_duration: rng.random_range(12_000..25_000) * MS,
+                    fault_interval_ms: rng.random_range(1000..5000),
+                    synchronous: rng.random_ratio(90, 100),
+                    ..Profile::calm()
+                }
+            }
+            Self::Links => Profile {
+                chaos_duration: 11 * SECOND,
+                synchronous: true,
+                ..Profile::calm()
+            },
+        };
+        Profile {
+            mode: self,
+            ..profile
+        }
+    }
+}
+
 /// The profile of a run, drawn once.
 #[derive(Clone, Debug)]
 pub struct Profile {
+    /// How the run ends.
+    pub mode: Mode,
     /// How long faults are injected.
     pub chaos_duration: Nanos,
     /// Milliseconds between two faults, on average.
@@ -77,6 +124,7 @@ impl Profile {
     /// A profile without random faults.
     pub fn calm() -> Self {
         Self {
+            mode: Mode::Safety,
             chaos_duration: 0,
             fault_interval_ms: 0,
             drop_percent: 0,
@@ -134,7 +182,8 @@ impl Profile {
             self.job_fails_percent,
             self.start_fails_percent,
         ];
-        !self.kinds.is_empty()
+        self.mode == Mode::Safety
+            && !self.kinds.is_empty()
             && self.kinds.iter().all(|kind| kinds.contains(kind))
             && percents.iter().all(|percent| *percent == 0)
             && self.once.is_none()
@@ -240,6 +289,7 @@ impl Profile {
             if calm { 0 } else { rng.random_range(0..=most) }
         };
         Self {
+            mode: Mode::Safety,
             chaos_duration: rng.random_range(10..50) * SECOND,
             fault_interval_ms: rng.random_range(300..5000),
             drop_percent: percent(rng, 15),
@@ -296,7 +346,7 @@ pub fn draw(seed: u64, profile: &Profile) -> Vec<PlannedFault> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x5EED);
     let mut at = rng.random_range(500..8000) * MS;
     let mut plan = Vec::new();
-    while at < profile.chaos_duration {
+    while at < profile.chaos_duration && !profile.kinds.is_empty() {
         plan.push(PlannedFault {
             at,
             fault: profile.kinds[rng.random_range(0..profile.kinds.len())],

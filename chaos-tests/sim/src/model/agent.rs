@@ -76,6 +76,7 @@ impl World {
         }
         sidecar.decision_due = false;
         sidecar.noticed.update(&n.disk.state, now);
+        sidecar.noticed.update_voters(&sidecar.raft.view, now);
         let mut since = sidecar.noticed.since();
         if ageless {
             since.phase = now;
@@ -102,6 +103,7 @@ impl World {
         let proxies = self.profile.session_proxies;
         proxies.record_drain(&mut sidecar.local, &mut decision, now);
         sidecar.local.blocked.record(&decision.blocked, now);
+        sidecar.local.outranked_since = decision.outranked_since;
         let changed = sidecar.why != decision.why;
         let before = std::mem::replace(&mut sidecar.why, decision.why);
         sidecar.wake += 1;
@@ -130,6 +132,7 @@ impl World {
             self.on_gate_opened(node, epoch);
         }
         self.publish_changes(node);
+        self.test_links(node, &decision.tests_links);
         self.execute(node, decision.actions);
         self.report_changes(node);
     }
@@ -195,7 +198,12 @@ impl World {
     /// Probes PostgreSQL and schedules the next probe.
     pub fn probe(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
-            let pause = self.random_delay(300, 700);
+            // The daemon probes a synchronous primary more often.
+            let n = &self.nodes[node];
+            let pause = match n.is_writable() && n.disk.state.synchronous.is_some() {
+                true => self.random_delay(200, 300),
+                false => self.random_delay(300, 700),
+            };
             self.schedule_sidecar(node, pause, NodeEvent::Probe(nonce));
         }
         if self.nodes[node].kind == MemberKind::Data && self.nodes[node].cleanup.is_none() {

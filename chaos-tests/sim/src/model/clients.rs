@@ -32,7 +32,8 @@ impl World {
 
     fn try_client_write(&mut self, node: usize) {
         // A client that waits for its commit sends nothing more.
-        if self.profile.synchronous && self.chance(85) {
+        let waiting_percent = if self.lasting.is_some() { 60 } else { 85 };
+        if self.profile.synchronous && self.chance(waiting_percent) {
             return;
         }
         let n = &self.nodes[node];

@@ -1,6 +1,7 @@
 //! Dispatches events to their handlers.
 
 use super::World;
+use crate::faults::profile::Mode;
 use crate::model::event::{Event, Layer, NodeEvent};
 
 impl World {
@@ -22,7 +23,12 @@ impl World {
             Event::Fault(fault) => self.inject(fault),
             Event::Planned(number) => self.inject_planned(number),
             Event::HealFault(heal) => self.heal_if_due(heal),
-            Event::HealAll => self.heal_all(),
+            Event::HealAll => match self.profile.mode {
+                Mode::Safety => self.heal_all(),
+                Mode::Liveness => self.heal_core(),
+                Mode::Links => self.close_links(),
+            },
+            Event::ShutDown(node) => self.request_shutdown(node),
             Event::RevertOperations => self.revert_operations(),
             Event::FinalCrash => self.inject_final_crash(),
             Event::Recover(node, tries) => self.request_recovery(node, tries),
@@ -54,6 +60,7 @@ impl World {
             NodeEvent::CheckpointerReloads(id) => self.reload_checkpointer(node, id),
             NodeEvent::PromotedManually => self.promote_manually(node),
             NodeEvent::GuardWakes(_) | NodeEvent::AckMissed(_) => self.on_guard(node, what),
+            NodeEvent::SidecarStarts if self.stays_down(node) => {}
             NodeEvent::SidecarStarts => self.start_sidecar(node),
             NodeEvent::PollLeftovers(id) => self.poll_leftovers(node, id),
             other => self.on_sidecar(node, other),
@@ -115,6 +122,12 @@ impl World {
             NodeEvent::DataRemoved(nonce) if nonce == me => self.on_data_removed(node),
             NodeEvent::LeftRecovery(nonce) if nonce == me => self.on_left_recovery(node),
             NodeEvent::Refused(nonce, by) if nonce == me => self.on_refused(node, by),
+            NodeEvent::LinkTestFailed(nonce, port, at) if nonce == me => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    sidecar.local.failed_connections.insert(port, at);
+                }
+                self.mark_dirty(node);
+            }
             NodeEvent::Removed(nonce) if nonce == me => self.try_leave_cluster(node),
             NodeEvent::PollShutdown(nonce, tries) if nonce == me => self.poll_shutdown(node, tries),
             // The event belongs to an earlier process of this node, or was superseded.

@@ -40,8 +40,10 @@ pub enum Event {
     Planned(usize),
     /// A fault heals.
     HealFault(Heal),
-    /// All faults heal.
+    /// All faults heal, except for those that last in this mode.
     HealAll,
+    /// The sidecar of this node gets SIGTERM.
+    ShutDown(usize),
     /// Operators revert their operations.
     RevertOperations,
     /// The primary's PostgreSQL crashes once more while a member is permanently broken.
@@ -138,6 +140,8 @@ pub enum NodeEvent {
     GuardGone(Nonce, u64),
     /// The address of a member refused a connection.
     Refused(Nonce, usize),
+    /// The test connection to this port, begun at this time, has failed.
+    LinkTestFailed(Nonce, (MemberName, super::links::Port), Mono),
     /// This postmaster, and perhaps the checkpointer, has reloaded the synchronous standby set.
     Synchronized(Nonce, u64, SyncSet<MemberName>, bool),
     /// The walsender of this standby reloads the synchronous standby set.

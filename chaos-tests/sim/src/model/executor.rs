@@ -64,6 +64,12 @@ impl World {
             Action::Begin(kind) => self.begin_job(node, kind),
             Action::CancelJob => self.cancel_job(node),
             Action::Abandon => self.abandon(node),
+            Action::StepDown(epoch, mode) => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    sidecar.local.stepped_down = Some((epoch, mode));
+                }
+            }
+            Action::UnblockReplay => self.unblock_replay(node),
             Action::KeepSlots(names) => self.keep_slots(node, &names),
             Action::AdvanceSlots(slots) => self.advance_slots(node, &slots),
             Action::KeepDeclared { keep, drop } => self.keep_declared(node, &keep, &drop),

@@ -76,6 +76,9 @@ impl World {
 
     /// Starts persisting the adopted epoch.
     pub fn adopt_epoch(&mut self, node: usize, epoch: Epoch) {
+        if self.nodes[node].disk_hangs {
+            return;
+        }
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };

@@ -277,12 +277,11 @@ impl World {
             // The shadow instance may be slow to stop.
             JobKind::Exchange if self.seed.is_multiple_of(3) => self.random_delay(1, 1500),
             JobKind::Promote { .. } | JobKind::Exchange => self.random_delay(1, 5),
-            JobKind::Clone { .. } => self.random_delay(300, 3000),
+            JobKind::Clone { .. } | JobKind::CountCommits => self.random_delay(300, 3000),
             JobKind::Rewind { .. } => self.random_delay(100, 1500),
-            JobKind::CountCommits
-            | JobKind::InstallRestore
-            | JobKind::RevertRestore
-            | JobKind::Checkpoint { .. } => self.random_delay(20, 400),
+            JobKind::InstallRestore | JobKind::RevertRestore | JobKind::Checkpoint { .. } => {
+                self.random_delay(20, 400)
+            }
         }
     }
 

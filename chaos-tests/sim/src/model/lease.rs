@@ -155,10 +155,7 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        let hung = sidecar
-            .silent_since
-            .is_some_and(|since| now.since(since) >= HANG_TIMEOUT);
-        let hung = hung || sidecar.local.abandoned.is_some();
+        let hung = sidecar.local.hung;
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
         };

@@ -15,6 +15,7 @@ pub mod integrity;
 pub mod job;
 pub mod lease;
 pub mod leftovers;
+pub mod links;
 pub mod network;
 pub mod node;
 pub mod observation;
@@ -46,7 +47,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::faults::fault::Heal;
-use crate::faults::profile::{PlannedFault, Profile};
+use crate::faults::profile::{Mode, PlannedFault, Profile};
 use crate::model::event::{Event, Layer, NodeEvent, Queue};
 use crate::model::history::ClusterHistory;
 use crate::model::inject::broken_member::BrokenMember;
@@ -68,6 +69,8 @@ pub struct Shape {
 /// The options of a run, apart from its seed.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    /// What the seed stands for.
+    pub mode: Mode,
     /// The deliberately injected bug.
     pub mutant: Option<Mutant>,
     /// Print what happens.
@@ -90,6 +93,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// `cut[a][b]`: nothing goes from a to b.
     pub cut: Vec<Vec<bool>>,
+    /// Closed ports and packet loss.
+    pub links: links::Links,
     /// The extra delay of each link, by sender and recipient.
     pub link_delays: BTreeMap<(usize, usize), Nanos>,
     /// When each active fault heals.
@@ -108,6 +113,8 @@ pub struct World {
     pub healed: Option<Nanos>,
     /// The member that stays broken after the other faults have healed.
     pub broken_member: Option<BrokenMember>,
+    /// The faults that never heal, in a liveness run.
+    pub lasting: Option<inject::lasting::LastingFaults>,
     /// The node that dies in the middle of the next decision that has actions.
     pub decision_crash: Option<DecisionCrash>,
     /// At the next promotion, an operator manually promotes another replica concurrently.

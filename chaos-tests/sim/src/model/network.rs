@@ -11,13 +11,33 @@ use rand::Rng;
 
 use crate::model::World;
 use crate::model::event::{Message, NodeEvent};
+use crate::model::links::{Connection, Port, Traffic};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
+
+impl Message {
+    /// The connection that carries this message. Reports and answers use the recipient's.
+    const fn connection(&self, from: usize, to: usize) -> Connection {
+        match self {
+            Self::Renewal { .. } | Self::Release { .. } => (from, to, Traffic::Lease),
+            Self::Answer { .. } => (to, from, Traffic::Lease),
+            Self::Heartbeat { .. } => (from, to, Traffic::Log),
+            Self::HeartbeatAck { .. } => (to, from, Traffic::Log),
+            Self::Report(..) => (to, from, Traffic::Reports),
+        }
+    }
+}
 
 impl World {
     /// Sends `message`. The model of the network decides whether and when it arrives.
     pub fn send(&mut self, from: usize, to: usize, message: &Message) {
-        if self.cut[from][to] {
+        let connection = message.connection(from, to);
+        if self.cut[from][to]
+            || self
+                .links
+                .closed
+                .contains(&(connection.0, connection.1, Port::Raft))
+        {
             return self.count("message cut off");
         }
         if self.nodes[to].cleanup.is_some() && self.nodes[to].sidecar.is_none() {
@@ -38,7 +58,7 @@ impl World {
                 continue;
             }
             let slowed = self.link_delays.get(&(from, to)).copied().unwrap_or(0);
-            let delay = self.transit_time() + slowed;
+            let delay = self.transit_time() + slowed + self.transmit(connection);
             let message = Box::new(message.clone());
             let generation = self.nodes[from].disk.generation;
             self.schedule_sidecar(to, delay, NodeEvent::Receive(from, generation, message));
@@ -65,7 +85,8 @@ impl World {
 
     /// The kernel of a running node refuses a connection to a port that no process listens on.
     fn refuse(&mut self, from: usize, to: usize) {
-        let kernel = self.nodes[to].up && !self.nodes[to].frozen && !self.cut[to][from];
+        let kernel =
+            self.nodes[to].up && !self.nodes[to].frozen && self.connects(from, to, Port::Raft);
         if let (true, Some(nonce)) = (kernel, self.nonce(from)) {
             let delay = self.transit_time();
             self.schedule_sidecar(from, delay, NodeEvent::Refused(nonce, to));

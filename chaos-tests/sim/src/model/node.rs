@@ -67,6 +67,8 @@ pub struct Node {
     pub apply_slow: bool,
     /// Nothing reaches the disk of its Raft store.
     pub disk_stalls: bool,
+    /// That stall never ends, so the member can neither vote nor lead.
+    pub disk_hangs: bool,
     /// Nothing reaches the disk of its PostgreSQL's data.
     pub data_disk_stalls: bool,
     /// Faults that its sidecar's health checks can detect.

@@ -11,7 +11,6 @@ use pgha_core::{ForkId, Mono};
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
 use crate::model::event::{GuardCommand, GuardRequest, Message, NodeEvent, TreeExit};
-use crate::model::lease::HANG_TIMEOUT;
 use crate::model::observation::Observation;
 use crate::model::wal::DataDirectory;
 use crate::mutant::Mutant;
@@ -53,6 +52,7 @@ impl World {
             let clean = n.disk.data.as_ref().filter(|data| data.clean);
             n.disk.clean_stop = clean.map(|data| (epoch, data.end()));
         }
+        let why = local.health_cause().unwrap_or(why);
         local.record_exit();
         let given_back = epoch.zip(secret);
         if let Some((epoch, secret)) = given_back {
@@ -176,6 +176,7 @@ impl World {
         let now = self.nodes[node].now(self.now);
         let senders = self.sender_stats(node);
         self.refresh_lease_view(node);
+        self.tick_health(node);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -184,14 +185,16 @@ impl World {
             return;
         };
         if postgres.suspended.is_some() {
-            sidecar.silent_since = None;
             return;
         }
         let silent = postgres.hung || postgres.ignores_probes;
         if !postgres.ready || silent {
             if silent {
                 let since = *sidecar.silent_since.get_or_insert(now);
-                if now.since(since) >= HANG_TIMEOUT
+                if sidecar
+                    .local
+                    .health
+                    .is_silent_too_long(since, postgres.writable, now)
                     && !std::mem::replace(&mut sidecar.local.hung, true)
                 {
                     self.count("PostgreSQL taken for hung");
@@ -221,11 +224,16 @@ impl World {
             .probe
             .as_ref()
             .filter(|_| postgres.writable && postgres.stopping.is_some());
+        let flushed = if n.data_disk_stalls {
+            data.flushed
+        } else {
+            data.end()
+        };
         let probe = Probe {
             at: now,
             in_recovery: !postgres.writable,
             timeline: data.timeline(),
-            received: last.map_or_else(|| data.end(), |it| it.received),
+            received: last.map_or(flushed, |it| it.received),
             replayed: postgres
                 .replayed
                 .map_or_else(|| data.end(), |to| data.end_of(to)),
@@ -246,6 +254,9 @@ impl World {
                 .filter(|newest| receiver.is_none() && *newest > data.timeline()),
             paused: false,
             is_delayed: false,
+            is_replay_blocked: postgres.replayed.is_some(),
+            waiting_commit: None,
+            idle_xmin_slots: Vec::new(),
         };
         let local = &mut sidecar.local;
         let same = local.probe.as_ref().is_some_and(|old| {
@@ -265,7 +276,8 @@ impl World {
         if unseen {
             local.settled = settled;
         }
-        if !same {
+        let report = sidecar.last_report.as_ref();
+        if !same || report.is_some_and(|(it, _)| it.commit_stall().is_some()) {
             self.mark_dirty(node);
         }
     }

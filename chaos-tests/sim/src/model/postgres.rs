@@ -10,6 +10,7 @@ use crate::faults::fault::{Heal, PermanentFault};
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::job::CANCELLED_STEP;
+use crate::model::links::Port;
 use crate::model::observation::Observation;
 use crate::model::tree::Postgres;
 use crate::model::wal::RecordKind;
@@ -198,7 +199,7 @@ impl World {
                     let receiver = p.receiver.as_ref();
                     receiver.is_some_and(|r| r.from == node && r.attached == Some(id))
                 });
-            if attached && self.is_linked(node, other) && !self.fault_chance(10) {
+            if attached && self.connects(other, node, Port::Postgres) && !self.fault_chance(10) {
                 self.copy_wal(other, node, usize::MAX);
             }
         }
@@ -212,8 +213,11 @@ impl World {
         let (Some(postgres), Some(data)) = (&mut n.postgres, &mut n.disk.data) else {
             return;
         };
-        if postgres.id != id || !postgres.ready || postgres.hung || postgres.writable {
+        if postgres.id != id || !postgres.ready || postgres.writable {
             return;
+        }
+        if postgres.hung {
+            return self.schedule_tree(node, 100 * MS, NodeEvent::PostgresPromotes(id, job));
         }
         let epoch = postgres.epoch.unwrap_or_default();
         let forks = &n.disk.state.lineage.forks;

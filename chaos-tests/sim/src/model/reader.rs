@@ -61,6 +61,15 @@ impl World {
         }
     }
 
+    /// Terminates the queries that block replay.
+    pub(crate) fn unblock_replay(&mut self, node: usize) {
+        let n = &self.nodes[node];
+        if let Some(postgres) = n.postgres.as_ref().filter(|_| n.postgres_runs()) {
+            self.resume_replay(node, postgres.id);
+            self.probe_soon(node);
+        }
+    }
+
     /// Blocks replay if a newly received record, from index `from` on, conflicts with a query.
     pub(crate) fn apply_recovery_conflict(&mut self, node: usize, from: usize) {
         let before_row = self.now.is_multiple_of(2);

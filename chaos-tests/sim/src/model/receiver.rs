@@ -6,6 +6,7 @@ use rand::Rng;
 
 use crate::model::World;
 use crate::model::event::NodeEvent;
+use crate::model::links::{CONNECTION_TIMEOUT, Port, Traffic};
 use crate::model::observation::Observation;
 use crate::model::tree::Receiver;
 use crate::model::wal::{AttachError, DataDirectory, RecordKind};
@@ -67,6 +68,7 @@ impl World {
                 slot: upstream.slot,
                 attached: None,
                 process: None,
+                heard_at: self.now,
             });
         }
         let id = postgres.id;
@@ -102,6 +104,9 @@ impl World {
         if !serving || (receiver.attached.is_some() && !kept) {
             return self.detach(node);
         }
+        if self.waits_for_network(node, &receiver) {
+            return;
+        }
         // Replay requests a receiver once it has read all WAL that is there.
         let asked_for =
             self.nodes[node].can_replay() && self.nodes[node].integrity.replaced != Some(id);
@@ -117,6 +122,25 @@ impl World {
         if replays && data.is_some_and(|data| data.end() >= data.consistent_at) {
             self.schedule_tree(node, MS, NodeEvent::PostgresReady(id));
         }
+    }
+
+    /// Whether the receiver's packets are dropped. Both ends notice that only by a timeout.
+    fn waits_for_network(&mut self, node: usize, receiver: &Receiver) -> bool {
+        let connection = (node, receiver.from, Traffic::Wal);
+        let end = |node: usize| self.nodes[node].disk.data.as_ref().map(DataDirectory::end);
+        let has_news = end(node) != end(receiver.from);
+        let waits = !self.connects(node, receiver.from, Port::Postgres)
+            || (has_news && self.transmit(connection) > 0);
+        if waits && self.now > receiver.heard_at + CONNECTION_TIMEOUT {
+            self.detach(node);
+        }
+        if !waits
+            && let Some(postgres) = &mut self.nodes[node].postgres
+            && let Some(receiver) = &mut postgres.receiver
+        {
+            receiver.heard_at = self.now;
+        }
+        waits
     }
 
     /// Mutant only: attaches the standby to the primary without comparing their histories.

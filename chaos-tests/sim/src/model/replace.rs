@@ -6,6 +6,7 @@ use pgha_core::{Epoch, MemberName, TimelineId};
 
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
+use crate::model::links::Port;
 use crate::model::observation::Observation;
 use crate::model::wal::{DataDirectory, Record, RecordKind};
 use crate::mutant::Mutant;
@@ -20,7 +21,7 @@ const REPLACED: JobDone = JobDone::Replaced {
 impl World {
     pub(crate) fn is_reachable(&self, node: usize, from: &MemberName) -> bool {
         self.index_of(from).is_some_and(|source| {
-            self.is_linked(node, source) && self.nodes[source].postgres_runs()
+            self.connects(node, source, Port::Postgres) && self.nodes[source].postgres_runs()
         })
     }
 

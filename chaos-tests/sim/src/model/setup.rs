@@ -13,8 +13,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{Options, Shape, World};
+use crate::faults::link_cases::LinkCase;
 use crate::faults::profile;
-use crate::faults::profile::Profile;
+use crate::faults::profile::{Mode, Profile};
 use crate::model::event::{Event, NodeEvent, Queue};
 use crate::model::history::ClusterHistory;
 use crate::model::node::{Disk, Node};
@@ -41,12 +42,13 @@ impl World {
         observer: Rc<RefCell<dyn Observer>>,
     ) -> Self {
         let Options {
+            mode,
             mutant,
             tracing,
             only,
         } = options;
         let profile = mutant.and_then(Mutant::exposing_profile);
-        let profile = profile.unwrap_or_else(|| Profile::from_seed(seed));
+        let profile = profile.unwrap_or_else(|| mode.profile(seed));
         let mut world = Self::unstarted(seed, shape, profile, (*mutant, *tracing), observer);
         if world.is_mutant(Mutant::ClocksRunAway) {
             for (index, node) in world.nodes.iter_mut().enumerate() {
@@ -60,7 +62,11 @@ impl World {
             .zip(rollout::levels_for_seed(seed, shape.data + shape.witnesses))
         {
             let profile = &world.profile;
-            node.supported_level = if profile.user_workloads || profile.upgrades {
+            node.supported_level = if *mutant == Some(Mutant::LinksUnreported) {
+                Level::V0_5
+            } else if profile.mode != Mode::Safety {
+                Level::KNOWN
+            } else if profile.user_workloads || profile.upgrades {
                 rollout::NEWEST
             } else if profile.synchronous {
                 knows.max(Level::V0_2)
@@ -101,6 +107,7 @@ impl World {
             queue: Queue::default(),
             nodes,
             cut: vec![vec![false; count]; count],
+            links: super::links::Links::default(),
             link_delays: BTreeMap::new(),
             heals: BTreeMap::new(),
             profile,
@@ -110,6 +117,7 @@ impl World {
             history: ClusterHistory::default(),
             healed: None,
             broken_member: None,
+            lasting: None,
             decision_crash: None,
             manual_promotion_armed: false,
             operator_interventions: 0,
@@ -159,6 +167,7 @@ impl World {
     fn seed_existing_data(&mut self) -> Option<Adopted> {
         if !self.all_support(Level::V0_2)
             || self.transcript.is_some()
+            || self.profile.mode == Mode::Links
             || !self.seed.is_multiple_of(2)
         {
             return None;
@@ -209,6 +218,10 @@ impl World {
         if self.profile.user_workloads {
             settings = users::settings_with_slot(self.seed, settings);
         }
+        if self.profile.mode == Mode::Links {
+            settings.sync_mode = LinkCase::nth(self.seed).sync_mode;
+            return settings;
+        }
         if !self.profile.synchronous {
             return settings;
         }
@@ -231,6 +244,12 @@ impl World {
             for (member, site) in members.values_mut().zip(sites.iter().cycle()) {
                 (*site).clone_into(&mut member.tags.site);
             }
+        }
+        if self.profile.mode == Mode::Liveness
+            && self.seed % 7 == 1
+            && let Some(member) = members.get_mut(&"n3".into()).filter(|it| it.has_data())
+        {
+            member.tags.replicate_from = Some("n2".into());
         }
         Create {
             cluster: "main".to_owned(),
@@ -280,6 +299,7 @@ fn new_node(index: usize, witness: bool, drift_factor: i64, rng: &mut StdRng) ->
         thawed_at: 0,
         apply_slow: false,
         disk_stalls: false,
+        disk_hangs: false,
         data_disk_stalls: false,
         health: super::health::HealthFaults::default(),
         free_space: pgha_core::free_space::FreeSpace::Enough,

@@ -106,6 +106,10 @@ pub struct Sidecar {
     pub draining: bool,
     /// The epoch for which it publishes itself to proxies as the primary.
     pub published: Option<Epoch>,
+    /// When it last made test connections.
+    pub links_tested_at: Mono,
+    /// When it last saw its Raft store work.
+    pub store_worked_at: Nanos,
 }
 
 /// What a member remembers of the Raft group.

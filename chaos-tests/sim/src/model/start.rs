@@ -73,6 +73,8 @@ impl World {
             why: Rationale::default(),
             draining: false,
             published: None,
+            links_tested_at: Mono::ZERO,
+            store_worked_at: self.now,
             renews_at: 0,
             session_epoch: pgha_core::Epoch::NONE,
             examining: false,

@@ -279,6 +279,8 @@ impl World {
         let shown = senders.map(|(standby, set, flushed, since)| Sender {
             standby: standby.clone(),
             flushed,
+            replayed: flushed,
+            flush_lag: None,
             priority: set.priority(standby),
             since: micros(since),
         });

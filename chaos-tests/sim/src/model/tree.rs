@@ -84,6 +84,8 @@ pub struct Receiver {
     pub attached: Option<u64>,
     /// Its process, while there is one.
     pub process: Option<u64>,
+    /// When it last heard from the upstream.
+    pub heard_at: Nanos,
 }
 
 /// The guard of a node.

@@ -51,6 +51,10 @@ pub enum Action {
     /// Declare the primary's PostgreSQL hung because its disk hangs: the lease is not renewed, and
     /// it is killed.
     Abandon,
+    /// Record that the primary of this epoch stops in this mode, because its commits are blocked.
+    StepDown(Epoch, StopMode),
+    /// Terminate the sessions that block WAL replay.
+    UnblockReplay,
     /// Keep exactly these of pgha's slots on the PostgreSQL of this member.
     KeepSlots(Vec<String>),
     /// Advance these slots to release WAL, because their members stream from another member.
@@ -141,6 +145,10 @@ pub struct Decision {
     pub drains_idle: bool,
     /// The planned work that is blocked, for [`crate::steps::BlockedTimes`].
     pub blocked: Vec<u64>,
+    /// The data members to whose ports test connections are due, every [`super::LINK_TEST_INTERVAL`].
+    pub tests_links: Vec<MemberName>,
+    /// The next value of [`super::Local::outranked_since`].
+    pub outranked_since: Option<Mono>,
 }
 
 impl Decision {
@@ -153,6 +161,8 @@ impl Decision {
             drains_proxies: false,
             drains_idle: false,
             blocked: Vec::new(),
+            tests_links: Vec::new(),
+            outranked_since: None,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Input, Rationale, ReceivedReport};
+use super::{Input, Rationale, ReceivedReport, commits};
 use crate::downtime::{Basis, LastWritable};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::MemberState;
@@ -48,7 +48,8 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         let is_kept = |known: LastWritable| {
             let is_same = known.epoch == seen.epoch
                 && (known.at - JITTER..known.at + JITTER).contains(&seen.at);
-            known.epoch > seen.epoch || (known.basis == Basis::SeenStopping && is_same)
+            let is_final = matches!(known.basis, Basis::SeenStopping | Basis::Unobserved);
+            known.epoch > seen.epoch || (is_final && is_same && seen.basis != Basis::Unobserved)
         };
         if !last.is_some_and(is_kept) {
             last = Some(seen);
@@ -118,6 +119,7 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
             .map(|it| it.at)
             .filter(|at| now.since(*at) >= STALL_MIN),
         local.health.wal_stalled_since(STALL_MIN),
+        commits::stall(input).and_then(|_| local.synchronous.wait.stalled_since()),
     ];
     causes.into_iter().flatten().min()
 }
@@ -125,15 +127,15 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
 /// What the report of a current or former primary shows, on this member's clock.
 fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
     let reported = peer.report.last_writable?;
+    let (grant, heard) = (&input.local.grant, peer.sent.local);
+    let next_report = heard + REPORT_INTERVAL_MAX;
+    // Renewals are more frequent than reports.
+    let renewed = grant
+        .silent_at
+        .filter(|_| grant.promised && grant.epoch == reported.epoch);
+    let renewed = renewed.map(|at| at - input.state.settings.lease().silent_after());
     let (at, basis) = match reported.basis {
         Basis::Serving => {
-            let (grant, heard) = (&input.local.grant, peer.sent.local);
-            let next_report = heard + REPORT_INTERVAL_MAX;
-            // Renewals are more frequent than reports.
-            let renewed = grant
-                .silent_at
-                .filter(|_| grant.promised && grant.epoch == reported.epoch);
-            let renewed = renewed.map(|at| at - input.state.settings.lease().silent_after());
             let known = input.local.last_writable.map(|it| it.at);
             let at = renewed
                 .max(known)
@@ -147,7 +149,15 @@ fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
             input.now - peer.sent.age_of(reported.at, input.now),
             Basis::SeenStopping,
         ),
-        Basis::SeenStopping | Basis::LastContact => return None,
+        Basis::SeenStopping | Basis::LastContact | Basis::Unobserved => return None,
+    };
+    // Even a primary that reported a stop may have resumed since.
+    let is_unobserved =
+        renewed > Some(next_report + STALL_MIN) && input.state.epoch == reported.epoch;
+    let basis = if is_unobserved {
+        Basis::Unobserved
+    } else {
+        basis
     };
     // The clock cannot express a time before this host booted.
     (at > Mono::ZERO).then_some(LastWritable {
@@ -167,7 +177,9 @@ fn measure(input: &Input<'_>, own: Option<LastWritable>, epoch: Epoch) -> Option
     let own = own.map(|last| (&input.me.name, last, input.now.since(last.at)));
     let mut known: Vec<_> = reported.chain(own).collect();
     let newest = known.iter().map(|(_, last, _)| last.epoch).max()?;
-    known.retain(|(_, last, _)| last.epoch == newest && last.basis != Basis::Serving);
+    known.retain(|(_, last, _)| {
+        last.epoch == newest && !matches!(last.basis, Basis::Serving | Basis::Unobserved)
+    });
 
     // No member remembers a later primary that served, or the cluster was meant to have none.
     let is_unmeasurable = |entry: &JournalEntry| {

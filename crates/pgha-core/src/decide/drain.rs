@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::local::StopMode;
 use super::{Decision, Input, Local, stop};
-use crate::Mono;
+use crate::{Level, Mono};
 
 /// How long a planned stop waits for running transactions before it disconnects them.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,6 +19,27 @@ pub(super) fn wait_for_proxies(input: &Input<'_>, decision: &mut Decision) -> bo
     let until = local.draining_since.unwrap_or(input.now) + DRAIN_TIMEOUT;
     let waits = local.has_proxy_sessions && local.stopping.is_none() && input.now < until;
     if waits {
+        decision.wake(input.now, until);
+    }
+    waits
+}
+
+/// Returns true while the last synchronous standby keeps streaming although it was asked to stop. If
+/// the other hosts are shutting down too, the primary learns of that before it would commit alone.
+pub(super) fn wait_for_other_shutdowns(input: &Input<'_>, decision: &mut Decision) -> bool {
+    const LINGER: Duration = Duration::from_secs(1);
+    let (local, set) = (input.local, input.state.sync_set());
+    let stays = |name: &_| input.fresh(name).is_some_and(|it| !it.shutting_down);
+    let until = local.draining_since.unwrap_or(input.now) + LINGER;
+    let waits = input.now < until
+        && local.stopping.is_none()
+        && input.state.level >= Level::V0_6
+        && set.count() > 0
+        && set.lists(&input.me.name)
+        && !set.names().iter().any(stays)
+        && input.state.primary().is_some_and(|it| stays(&it.node));
+    if waits {
+        decision.drains_proxies = true;
         decision.wake(input.now, until);
     }
     waits

@@ -53,7 +53,8 @@ fn release_lease(input: &Input<'_>, decision: &mut Decision) {
         .state
         .handover
         .as_ref()
-        .is_some_and(|h| h.epoch == releasable.epoch);
+        .is_some_and(|h| h.epoch == releasable.epoch)
+        || input.local.stepped_down == Some((releasable.epoch, StopMode::Fast));
     let overdue = releasable.at + SHUTDOWN_READ_TIMEOUT;
     if planned && matches!(input.local.data, Data::Unknown) && input.now < overdue {
         return decision.wake(input.now, overdue);

@@ -4,14 +4,13 @@
 use std::time::Duration;
 
 use super::local::StopMode;
-use super::{Action, Decision, Input, Local, Tree, handover, is_mine, stop};
+use super::{Action, Decision, Input, Local, Tree, handover, is_mine, offer, stop};
 use crate::health::{DiskState, HealthReport};
 use crate::journal::{Cause, JournalEntry};
-use crate::report::{MemberReport, MemberState, Role};
+use crate::report::{MemberReport, MemberState, OfferKind, Role};
 use crate::state::PrimaryRecord;
-use crate::sync::{SyncReport, may_promote};
 use crate::text::human_bytes;
-use crate::{Epoch, Lsn, Reason, StartKind};
+use crate::{Epoch, Reason, StartKind};
 
 /// A replica that was named primary may go this long without progress before it has opened.
 const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,10 +20,9 @@ const RESTART_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cause in the journal. The backoff finds earlier epochs by this text.
 const NO_LOGINS: &str = "new clients could not log in";
-/// How long a primary serves before it stops for failing logins, indexed by the number of
-/// consecutive epochs that ended for that reason. The cause may follow the clients from one primary
-/// to the next.
-const LOGIN_BACKOFF: [Duration; 4] = [
+/// How long a primary serves before it steps down, indexed by the number of consecutive epochs that
+/// ended for the same reason. The cause may follow the clients from one primary to the next.
+const STEP_DOWN_BACKOFF: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_secs(30),
     Duration::from_secs(600),
@@ -32,6 +30,20 @@ const LOGIN_BACKOFF: [Duration; 4] = [
 ];
 /// The time between two restarts of a replica for failing logins.
 const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
+/// See [`HealthReport::is_late`].
+const LATE_AFTER: Duration = Duration::from_secs(2);
+/// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
+const STORE_STALL_MIN: Duration = Duration::from_secs(1);
+
+/// See [`STEP_DOWN_BACKOFF`].
+pub(super) fn step_down_backoff(in_a_row: usize) -> Duration {
+    STEP_DOWN_BACKOFF[in_a_row.min(STEP_DOWN_BACKOFF.len() - 1)]
+}
+
+/// See [`HealthReport::store_stalls`].
+pub(super) fn store_stalls(input: &Input<'_>) -> bool {
+    input.local.store_fsync >= STORE_STALL_MIN + input.local.latency
+}
 
 /// How long the primary of `record` may go without progress before it has opened.
 pub(super) const fn stall_timeout(record: &PrimaryRecord) -> Duration {
@@ -65,7 +77,7 @@ pub(super) fn step_down(
                 .iter()
                 .rev()
                 .take_while(ended_for_logins);
-            let backoff = LOGIN_BACKOFF[in_a_row.count().min(LOGIN_BACKOFF.len() - 1)];
+            let backoff = step_down_backoff(in_a_row.count());
             // A restart disconnects the sessions that still work, and does not repair a fault that
             // other members share.
             let is_shared = live_reports(input).any(|report| report.health.logins_fail);
@@ -95,32 +107,23 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     });
     let answering: Vec<_> = answering.collect();
     let end = input.local.probe.as_ref().map(|probe| probe.received);
-    let end = end.unwrap_or_default().max(record.lsn);
-    let has_enough = |report: &MemberReport| match input.state.guaranteed_sets() {
-        Some(in_force) => {
-            // Only the number of answers matters: the candidate can fetch WAL that another replica
-            // has.
-            let answer = |report: &&MemberReport| SyncReport {
-                member: report.name.clone(),
-                end: Lsn::ZERO,
-                has_promotion_point: report.received >= Some(record.lsn),
-                former_primary: false,
-            };
-            let answers: Vec<_> = answering.iter().map(answer).collect();
-            may_promote(in_force, &answers, &report.name).is_ok()
-        }
-        None => {
-            let lag = report.received.unwrap_or_default().bytes_behind(end);
-            lag <= input.state.settings.max_lag_on_failover
-        }
+    // This member may hear too few of the replicas to judge.
+    let mut offers = input
+        .fresh_reports()
+        .flat_map(|it| offer::offers_in(input, it));
+    let is_measured = |name| {
+        input
+            .fresh(name)
+            .is_none_or(|it| it.health.disk == DiskState::Working)
     };
-    answering.iter().any(|report| {
-        let member = input.state.members.get(&report.name);
-        member.is_some_and(|member| member.no_failover_reason().is_none())
-            && report.promotion_blocker().is_none()
-            && !report.health.logins_fail
-            && has_enough(report)
-    })
+    offers.any(|it| it.kind >= OfferKind::Ready && is_measured(&it.member))
+        || answering.iter().any(|report| {
+            let member = input.state.members.get(&report.name);
+            member.is_some_and(|member| member.no_failover_reason().is_none())
+                && report.promotion_blocker().is_none()
+                && !report.health.logins_fail
+                && offer::has_enough_wal(input, record, &answering, report, end)
+        })
 }
 
 /// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would
@@ -214,6 +217,14 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
         disk: health.disk(),
         logins_fail: health.logins_fail() || local.down_for_logins,
         advances: becoming_primary(input).is_some_and(advances) || handover::is_advancing(input),
+        store_stalls: store_stalls(input),
+        is_late: local
+            .probe
+            .as_ref()
+            .is_some_and(|it| input.now >= it.at + LATE_AFTER)
+            || health.io_pending() >= LATE_AFTER
+            || health.wal_stalled_since(LATE_AFTER).is_some(),
+        replay_blocked: local.probe.as_ref().is_some_and(|it| it.is_replay_blocked),
     }
 }
 
@@ -230,7 +241,11 @@ impl Local {
     /// Why the primary is being stopped, if its health is the cause.
     pub fn health_cause(&self) -> Option<String> {
         let logins = self.is_stopping_for_logins().then(|| NO_LOGINS.to_owned());
-        self.abandoned.clone().or(logins)
+        let steps_down = self
+            .stepped_down
+            .filter(|(epoch, _)| self.served == Some(*epoch));
+        let commits = steps_down.map(|_| Cause::COMMITS_BLOCKED.to_owned());
+        self.abandoned.clone().or(logins).or(commits)
     }
 
     fn is_stopping_for_logins(&self) -> bool {

@@ -50,6 +50,21 @@ impl<'a> Input<'a> {
             .then_some(&received.report)
     }
 
+    /// The [`Self::fresh`] reports of all other members.
+    pub(super) fn fresh_reports(&self) -> impl Iterator<Item = &'a MemberReport> + Clone {
+        self.state
+            .members
+            .keys()
+            .filter_map(|name| self.fresh(name))
+    }
+
+    /// Whether the voters for which `counts` holds are a quorum.
+    pub(super) fn is_quorum(&self, counts: impl Fn(&MemberName) -> bool) -> bool {
+        self.raft
+            .quorums
+            .reached(|id| self.raft.voters.get(&id).is_some_and(&counts))
+    }
+
     /// Another member's report, if it is alive. Cooperation between members uses these, so that a
     /// slow member still counts.
     pub(super) fn live_report(&self, name: &MemberName) -> Option<&'a MemberReport> {
@@ -150,6 +165,8 @@ pub struct AppliedTimes {
     pub handover: Mono,
     /// The current version of the settings.
     pub settings: Mono,
+    /// The last change of the voters.
+    pub voters: Option<Mono>,
 }
 
 /// Values that the pure core cannot generate itself.
@@ -190,7 +207,7 @@ impl ReceivedReport {
 
     /// See [`crate::membership::Presence::answers_for`].
     pub fn answers_for(&self, now: Mono) -> Option<Duration> {
-        self.is_alive(now).then(|| now.since(self.since))
+        (self.is_alive(now) && !self.report.health.store_stalls).then(|| now.since(self.since))
     }
 
     /// Whether the member answered `within` this time, and has not refused connections since.

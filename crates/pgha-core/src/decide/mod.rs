@@ -7,6 +7,7 @@
 mod action;
 mod clean_stop;
 mod clones;
+mod commits;
 mod declared_slots;
 mod delay;
 mod divergence;
@@ -20,8 +21,10 @@ mod health;
 mod input;
 mod latency;
 mod lease_ceiling;
+mod links;
 mod local;
 mod maintenance;
+mod offer;
 mod phase_tracker;
 mod plan;
 mod preparation;
@@ -29,6 +32,7 @@ mod primary;
 mod raft_view;
 mod read;
 mod repair;
+mod replay_conflict;
 mod report;
 mod reports;
 mod restore;
@@ -46,12 +50,14 @@ mod wal_position;
 use std::time::Duration;
 
 pub use action::{Action, Decision, Rationale};
+pub use commits::commits_finding;
 pub use declared_slots::slot_finding;
 pub use downtime::last_writable;
 pub use drain::{DRAIN_TIMEOUT, IDLE_MIN};
 pub use handover::pools_paused_for;
 pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
+pub use links::{LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT};
 pub use local::{
     Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
     ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender, SlotComparison,
@@ -91,6 +97,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         decision.set_state(Role::Witness, MemberState::Running, None);
     } else if !fencing::fence(input, &mut decision) {
         reconcile(input, &mut decision);
+        replay_conflict::resolve(input, &mut decision);
         delay::describe(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
         if input.local.hung && is_standby && decision.why.role == Role::Replica {
@@ -103,6 +110,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     if let Some(at) = input.reports_silence_at() {
         decision.wake(input.now, at);
     }
+    links::watch(input, &mut decision);
     plan::plan(input, &mut decision);
     decision
 }
@@ -237,7 +245,9 @@ fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
             if input.local.job.is_some() {
                 decision.act(Action::CancelJob);
             }
-            drain::stop_when_drained(input, decision);
+            if !drain::wait_for_other_shutdowns(input, decision) {
+                drain::stop_when_drained(input, decision);
+            }
             decision.set_state(Role::None, MemberState::Stopping, Reason::ShuttingDown);
         }
         Tree::Unknown | Tree::Empty => {

@@ -13,6 +13,7 @@ pub struct PhaseTracker {
     opened: Option<Epoch>,
     handover: u64,
     settings: u64,
+    quorums: crate::lease::Quorums,
     /// The epoch that the last Revoke proposed here was to end, and when it was proposed.
     revoke: Option<(Epoch, Mono)>,
 }
@@ -27,6 +28,14 @@ impl PhaseTracker {
     pub fn record_proposal(&mut self, command: &Command, now: Mono) {
         if let Some(revoke) = command.revoke() {
             self.revoke = Some((revoke.expected, now));
+        }
+    }
+
+    /// Observes the voters.
+    pub fn update_voters(&mut self, raft: &super::RaftView, now: Mono) {
+        if self.quorums != raft.quorums {
+            let before = std::mem::replace(&mut self.quorums, raft.quorums.clone());
+            self.since.voters = (!before.voters().is_empty()).then_some(now);
         }
     }
 

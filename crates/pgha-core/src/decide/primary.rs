@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::local::{DataCluster, JobKind, StopMode};
 use super::revoked::{detach_and_read_end, prepare_for_revoke};
 use super::{
-    Action, Data, Decision, Input, Tree, begin_job, clones, declared_slots, handover, health,
-    refuse_data, slots, start_backoff_until, start_standby, stop, synchronous,
+    Action, Data, Decision, Input, Tree, begin_job, clones, commits, declared_slots, handover,
+    health, refuse_data, slots, start_backoff_until, start_standby, stop, synchronous,
 };
 use crate::command::Adopted;
 use crate::free_space::FreeSpace;
@@ -168,7 +168,7 @@ fn reconcile_standby(
 
 fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if health::step_down(input, record, decision) {
+    if health::step_down(input, record, decision) || commits::step_down(input, record, decision) {
         return;
     }
     if let Some(failure) = &local.failed

@@ -90,7 +90,9 @@ fn would_block_commits(input: &Input<'_>) -> bool {
     let settings = &input.state.settings;
     let others = input.state.data_members().filter(|(name, member)| {
         let streams = |report: &MemberReport| report.state == MemberState::Streaming;
-        member.can_be_sync_standby() && input.live_report(name).is_some_and(streams)
+        member.can_be_sync_standby()
+            && member.tags.replicate_from.is_none()
+            && input.live_report(name).is_some_and(streams)
     });
     settings.sync_mode == SyncMode::Strict && (others.count() as u64) < settings.sync_count
 }

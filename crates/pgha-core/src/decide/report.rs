@@ -8,7 +8,7 @@ use super::input::step;
 use super::wal_position::{loss_to_report, wal_position};
 use super::{
     Data, Input, Job, JobKind, Rationale, Tree, clones, declared_slots, downtime, elect, health,
-    is_mine, lease_ceiling, read_status, slot_copies, standby_cluster, synchronous,
+    is_mine, lease_ceiling, links, offer, read_status, slot_copies, standby_cluster, synchronous,
 };
 use crate::command::Opened;
 use crate::journal::TimedStep;
@@ -24,7 +24,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
     let member = input.state.members.get(&input.me.name)?;
     let local = input.local;
     let probe = local.probe.as_ref();
-    Some(MemberReport {
+    let mut report = MemberReport {
         name: input.me.name.clone(),
         raft_id: member.raft_id,
         store_id: member.store_id.clone(),
@@ -122,7 +122,13 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         pauses_pools: local.pausing.map(|(index, _)| index),
         backup: local.backup.clone(),
         source: standby_cluster::recent_source(input).map(|seen| seen.status.clone()),
-    })
+        links: links::report(input),
+    };
+    let offer = offer::own(input, &report);
+    if let Some(links) = &mut report.links {
+        links.offer = offer;
+    }
+    Some(report)
 }
 
 fn evidence(input: &Input<'_>) -> OperationEvidence {

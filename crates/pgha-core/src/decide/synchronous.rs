@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Action, Decision, Input, Probe, Tree};
+use super::{Action, Decision, Input, Probe, Tree, commits};
 use crate::report::Standbys;
+use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;
 use crate::sync::may_open;
 use crate::{Level, MemberName, StartKind};
@@ -96,6 +97,8 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
         synchronous_commit: local.synchronous_commit.clone(),
         routed_ms: routed_ms(input).filter(|_| is_open),
+        stall: commits::stall(input),
+        opted_out: local.opted_out.clone(),
     })
 }
 
@@ -114,6 +117,12 @@ fn standbys_to_wait_for(input: &Input<'_>, probe: &Probe) -> BTreeSet<MemberName
                     .is_some_and(|it| it.has_answered(input.now, lease))
         };
         standbys.extend(set.names().iter().filter(is_slow).cloned());
+        let (state, me) = (input.state, &input.me.name);
+        let would_be_alone = state.settings.sync_mode == SyncMode::Sync
+            && !state.has_standbys(me, |it| standbys.contains(it));
+        if would_be_alone && !commits::may_commit_alone(input) {
+            standbys.extend(set.names().iter().cloned());
+        }
     }
     standbys
 }

@@ -81,6 +81,8 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
         local.shutting_down || local.data_replacement_job().is_some() || member.tags.stopped;
     // WAL that is read from the cache of a hung disk may never reach that disk.
     let unable = unable || local.health.disk() == DiskState::Hung;
+    // PostgreSQL is not started on a disk that stalls.
+    let unable = unable || (local.tree == Tree::Empty && local.health.io_stalls());
     if local.adopted < input.state.epoch || unable || is_outdated(input) {
         return None;
     }

@@ -224,6 +224,24 @@ pub fn check_sessions_kept(
     does.map(ended).map_or(Ok(()), Err)
 }
 
+/// P22: a safe primary has been possible for `waited`, and no commit has completed. Each of the
+/// `faulty` members may cost one attempt, and `hang` more. The time is that of the default lease.
+pub fn check_progress(
+    waited: Duration,
+    faulty: usize,
+    hang: Duration,
+    describe: impl FnOnce() -> String,
+) -> Result<(), Violation> {
+    let most = (Duration::from_secs(5) + hang) * u32::try_from(faulty.max(1)).unwrap_or(u32::MAX);
+    match waited > most {
+        true => Err(Violation::NoProgress {
+            most,
+            members: describe(),
+        }),
+        false => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -167,7 +167,9 @@ impl ClusterState {
         };
         let beside = |primary: &MemberName| {
             let counts = |(name, member): &&(&MemberName, &Member)| {
-                *name != primary && (site.is_empty() || self.is_wanted_site(primary, member))
+                *name != primary
+                    && !member.cascades(primary)
+                    && (site.is_empty() || self.is_wanted_site(primary, member))
             };
             able.iter().filter(counts).count() as u64
         };
@@ -208,6 +210,12 @@ impl ClusterState {
         };
         let mut eligible: Vec<_> = self.data_members().filter(counts).collect();
         eligible.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
+        // A cascading replica that has fallen back to the primary leaves again, so it is the last resort.
+        let direct = eligible
+            .iter()
+            .filter(|(name, it)| !it.cascades(primary) && is_caught_up(name));
+        let is_short = (direct.count() as u64) < self.settings.sync_count;
+        eligible.retain(|(name, it)| !it.cascades(primary) || (is_short && is_caught_up(name)));
         let is_wanted = |(_, member): &(_, &Member)| self.is_wanted_site(primary, member);
         let ready = eligible
             .iter()
@@ -221,6 +229,21 @@ impl ClusterState {
         };
         eligible.retain(|it| !suffices || is_wanted(it));
         eligible.into_iter().map(|(name, _)| name).collect()
+    }
+
+    /// Whether `primary` has the standbys that the mode requires, and at least one.
+    pub(crate) fn has_standbys(
+        &self,
+        primary: &MemberName,
+        is_caught_up: impl Fn(&MemberName) -> bool,
+    ) -> bool {
+        let eligible = self.eligible_standbys(primary, &is_caught_up).into_iter();
+        let count = eligible.filter(|it| is_caught_up(it)).count() as u64;
+        count
+            >= match self.settings.sync_mode {
+                SyncMode::Strict => self.settings.sync_count,
+                SyncMode::Sync | SyncMode::Async => 1,
+            }
     }
 
     /// Whether every member understands sets of standbys.
@@ -287,6 +310,31 @@ mod tests {
         let off = change(&state, SyncStep::Off);
         state.synchronize(9, &off).expect("it ends");
         assert_eq!(state.synchronous, None);
+    }
+
+    #[test]
+    fn a_cascading_replica_is_a_standby_only_if_it_streams_from_the_primary_and_is_needed() {
+        let mut state = with_primary("n1");
+        for (id, name) in (1..).zip(["n1", "n2", "n3"]) {
+            let (kind, id) = (crate::MemberKind::Data, crate::RaftId(id));
+            let mut member = Member::new(kind, id, name.into(), Default::default());
+            member.tags.replicate_from = (name == "n3").then(|| "n2".into());
+            state.members.insert(name.into(), member);
+        }
+        for (primary, caught_up, is_eligible) in [
+            ("n1", &["n2", "n3"][..], false),
+            ("n1", &[], false),
+            ("n1", &["n3"], true),
+            ("n2", &[], true),
+        ] {
+            let eligible =
+                state.eligible_standbys(&primary.into(), |it| caught_up.contains(&it.as_str()));
+            assert_eq!(
+                eligible.contains(&&"n3".into()),
+                is_eligible,
+                "{caught_up:?}"
+            );
+        }
     }
 
     /// A receiver cannot connect before the new primary has opened.

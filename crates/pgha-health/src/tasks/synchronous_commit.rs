@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::settings::parse_pg_bool;
+use pgha_core::text::single_line;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use pgha_runtime::tick;
@@ -24,6 +25,17 @@ SELECT CASE WHEN EXISTS (
   WHERE pg_catalog.lower(f.name) = 'synchronous_commit' ORDER BY f.seqno DESC LIMIT 1), boot_val)
  ELSE reset_val END
 FROM pg_catalog.pg_show_all_settings() WHERE name = 'synchronous_commit'";
+
+/// The first roles and databases with a default that waits for no standby.
+const OPTED_OUT: &str = "\
+SELECT pg_catalog.string_agg(whose, ', ') FROM (
+  SELECT COALESCE(NULLIF(pg_catalog.concat_ws(' in ', 'role ' || r.rolname, 'database ' || d.datname), ''), 'all roles')
+  FROM pg_catalog.pg_db_role_setting s
+    CROSS JOIN pg_catalog.unnest(s.setconfig) AS c
+    LEFT JOIN pg_catalog.pg_authid r ON r.oid = s.setrole
+    LEFT JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase
+  WHERE c ~* '^synchronous_commit=(off|local|false|no|0)$' AND r.rolname IS DISTINCT FROM current_user
+  ORDER BY 1 LIMIT 10) AS defaults(whose)";
 
 /// Polls until the process exits. A replica is polled too, so that its value is known as soon as it
 /// is promoted.
@@ -53,6 +65,9 @@ pub(super) async fn watch(
         let before = std::mem::replace(&mut server.run.lock().synchronous_commit, value.clone());
         if before != value {
             monitor.node.wake.wake();
+        }
+        if let Ok(names) = session.value(OPTED_OUT, STATEMENT_TIMEOUT).await {
+            server.run.lock().opted_out = names.map(|it| single_line(&it));
         }
     }
 }

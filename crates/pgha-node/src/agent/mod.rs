@@ -5,6 +5,7 @@ mod apply_settings;
 mod events;
 mod execute;
 mod hiccups;
+mod link_tests;
 mod log_decision;
 mod observe;
 mod publish;
@@ -33,6 +34,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::{Binaries, Context, Event, Joined, Published};
+use crate::findings::COMMITS_BLOCKED;
 use crate::lag::WalEndHistory;
 use crate::lease::HolderHandle;
 use crate::postgres::{
@@ -61,6 +63,9 @@ pub struct Agent {
     local: Local,
     noticed: PhaseTracker,
     hiccups: hiccups::Hiccups,
+    times: times::Times,
+    /// When the links were last tested. Each unfinished test holds a clone of the `Arc`.
+    link_tests: (Mono, Arc<()>),
     handled: Handled,
     guard: Option<Arc<GuardHandle>>,
     /// Number of the current guard. Events with another number come from an earlier guard.
@@ -212,6 +217,8 @@ impl Agent {
             local,
             noticed: PhaseTracker::default(),
             hiccups: hiccups::Hiccups::default(),
+            times: times::Times::default(),
+            link_tests: Default::default(),
             handled: Handled::default(),
             guard: None,
             guard_number: 0,
@@ -314,6 +321,7 @@ impl Agent {
         let state = self.state.borrow_and_update().clone();
         self.observe(&state);
         let raft = self.raft_view(&role);
+        self.noticed.update_voters(&raft, clock::now());
         let peers = self.joined.peers.reports();
         self.measure_latency(&peers);
         let fresh = observe::fresh();
@@ -330,6 +338,10 @@ impl Agent {
         let mut decision = decide(&input);
         self.add_data_dir_to_detail(&mut decision.why);
         let report = pgha_core::decide::report(&input, &decision.why);
+        self.context
+            .node
+            .findings
+            .set(COMMITS_BLOCKED, pgha_core::decide::commits_finding(&input));
         let arrives = pgha_core::decide::replay_progress(&input);
         self.local.last_writable = pgha_core::decide::last_writable(&input, &decision.why);
         self.update_read_deadline(report.as_ref(), arrives);
@@ -339,6 +351,8 @@ impl Agent {
         self.shutdown_progress
             .send_if_modified(|at| std::mem::replace(at, progress_at) != progress_at);
         self.local.blocked.record(&decision.blocked, clock::now());
+        self.local.outranked_since = decision.outranked_since;
+        self.test_links(&state.state, &decision.tests_links);
         self.publish_session_status(&state.state, &decision);
         decision
     }

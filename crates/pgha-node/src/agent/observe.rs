@@ -46,6 +46,10 @@ impl Agent {
         if let Some(server) = &self.context.node.server {
             let commit = &mut local.synchronous.synchronous_commit;
             commit.clone_from(&server.run.lock().synchronous_commit);
+            local
+                .synchronous
+                .opted_out
+                .clone_from(&server.run.lock().opted_out);
             local.integrity.collation_mismatch = !server.differing_collations().is_empty();
             local.integrity.collation_accepted = server.is_collation_mismatch_accepted();
             self.context
@@ -58,6 +62,7 @@ impl Agent {
             false => Readiness::Differs,
         };
         local.adopted = self.joined.grants.adopted();
+        local.store_fsync = self.joined.raft.store().fsync_time().unwrap_or_default();
         if local.gate_open.is_some() && self.context.gate.setting() == GateSetting::CLOSED {
             local.gate_open = None;
             local.gate_opened_at = None;

@@ -47,6 +47,8 @@ pub enum Event {
     Synchronized(StandbysApplied),
     /// Standbys were asked to connect again.
     Reconnected,
+    /// The test connection to this port, begun at this time, has failed.
+    LinkTestFailed((MemberName, pgha_core::report::Port), pgha_core::Mono),
     /// A batch of idle sessions was terminated.
     IdleDisconnected,
     /// The outcome of creating and dropping replication slots.

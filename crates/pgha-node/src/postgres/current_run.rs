@@ -17,4 +17,6 @@ pub struct CurrentRun {
     pub wal: Option<(Mono, WalPositions)>,
     /// The server-wide `synchronous_commit`, once it has been read.
     pub synchronous_commit: Option<String>,
+    /// See [`pgha_core::report::Standbys::opted_out`].
+    pub opted_out: Option<String>,
 }

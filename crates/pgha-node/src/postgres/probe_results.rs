@@ -76,6 +76,12 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
     let is_lost = |slot: &session::Slot| slot.wal_status.as_deref() == Some("lost");
     let is_members = |slot: &session::Slot| slot.physical && is_member_slot(&slot.name);
     let lag = lag(&probe);
+    let is_replay_blocked = probe.is_replay_blocked();
+    let idle = probe
+        .slots
+        .iter()
+        .filter(|it| it.physical && it.has_xmin && it.active_pid.is_none());
+    let idle_xmin_slots = idle.map(|it| it.name.clone()).collect();
     let (slots, others): (Vec<_>, Vec<_>) = probe.slots.into_iter().partition(is_members);
     Probe {
         at: clock::now(),
@@ -125,6 +131,9 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         settings_too_low,
         awaits_flush: probe.awaits_flush,
         processes: probe.processes,
+        is_replay_blocked,
+        idle_xmin_slots,
+        waiting_commit: probe.waiting_commit,
         lock_holders: None,
         history_ahead: None,
         paused: probe.replay_paused && !settings_too_low,
@@ -192,6 +201,8 @@ fn sender(sender: session::WalSender) -> Option<Sender> {
     (sender.state == "streaming").then(|| Sender {
         standby: sender.application_name.into(),
         flushed: sender.flush.unwrap_or_default(),
+        replayed: sender.replay.unwrap_or_default(),
+        flush_lag: sender.flush_lag,
         priority: priority.filter(|priority| *priority > 0),
         since: sender.started_at_micros,
     })
@@ -209,6 +220,8 @@ mod tests {
                 application_name: "n2".to_owned(),
                 state: state.to_owned(),
                 flush: None,
+                replay: None,
+                flush_lag: None,
                 sync_priority: 1,
                 started_at_micros: 0,
             };

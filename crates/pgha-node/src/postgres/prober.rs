@@ -34,6 +34,8 @@ use crate::lease::HolderShared;
 const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
 /// Probe interval while a standby has no WAL receiver.
 const DETACHED_INTERVAL: Duration = Duration::from_millis(50);
+/// Probe interval while a query blocks replay, which commits may be waiting for.
+const BLOCKED_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay between attempts to connect to a PostgreSQL that is starting.
 const MIN_CONNECT_DELAY: Duration = Duration::from_millis(10);
 const MAX_CONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -65,6 +67,8 @@ pub enum ProbeReport {
     LeftRecovery,
     /// The data directory is gone.
     Removed,
+    /// This many sessions were terminated because they blocked WAL replay.
+    ReplayUnblocked(u64),
 }
 
 /// Receives the prober's reports.
@@ -85,6 +89,7 @@ struct Shared {
     flush_interval: AtomicU64,
     probe_interval: AtomicU64,
     watches_locks: AtomicBool,
+    unblocks_replay: AtomicBool,
     /// When the primary last reported how far it has flushed.
     flush_read_at: AtomicU64,
 }
@@ -108,6 +113,7 @@ impl Prober {
             flush_interval: AtomicU64::new(nanos(flush_interval)),
             probe_interval: AtomicU64::new(u64::MAX),
             watches_locks: AtomicBool::default(),
+            unblocks_replay: AtomicBool::default(),
             flush_read_at: AtomicU64::default(),
         });
         let mut tasks = JoinSet::new();
@@ -154,6 +160,11 @@ impl Prober {
         if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
             self.probe_now();
         }
+    }
+
+    /// Has the next probe terminate the sessions that block replay. A job may hold the worker's session.
+    pub fn unblock_replay(&self) {
+        self.shared.unblocks_replay.store(true, Ordering::Release);
     }
 
     /// Turns [`Probe::lock_holders`] on or off.
@@ -322,11 +333,13 @@ impl ProbeLoop {
                         Some(_) if sent_at < catches_up_until && lag(&probe) != Some(0) => {
                             interval = DETACHED_INTERVAL;
                         }
+                        Some(_) if probe.is_replay_blocked() => interval = BLOCKED_INTERVAL,
                         Some(receiver) if receiver.status == "streaming" => {
                             interval = STREAMING_INTERVAL;
                         }
                         Some(_) => {}
                     }
+                    self.unblock_replay(&session, &probe).await;
                     self.logins.set_primary(primary.is_some());
                     let login_hang = self.logins.hang();
                     let too_low = probe.replay_paused && self.settings_too_low(&session).await;
@@ -375,6 +388,22 @@ impl ProbeLoop {
                 .await
             {
                 self.pause(tick::until_next(self.interval(interval))).await;
+            }
+        }
+    }
+
+    /// Carries out [`Prober::unblock_replay`].
+    async fn unblock_replay(&self, session: &Session, probe: &pgha_postgres::Probe) {
+        if self.shared.unblocks_replay.swap(false, Ordering::AcqRel) && probe.is_replay_blocked() {
+            match session
+                .terminate_conflicting_sessions(probe.startup_wait.as_deref(), PROBE_TIMEOUT)
+                .await
+            {
+                Ok(0) => {}
+                Ok(count) => (self.reports)(ProbeReport::ReplayUnblocked(count)),
+                Err(error) => {
+                    tracing::warn!(%error, "could not terminate the sessions that block WAL replay");
+                }
             }
         }
     }

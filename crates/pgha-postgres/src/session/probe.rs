@@ -33,6 +33,8 @@ pub struct Probe {
     /// Primary: a process is waiting for WAL to be written or flushed. False while a new segment is
     /// initialised, which takes long on a slow disk.
     pub awaits_flush: bool,
+    /// Primary: when the oldest transaction began whose commit waits for standbys, in microseconds.
+    pub waiting_commit: Option<i64>,
     /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
     /// lost its privileges.
     pub has_hidden_processes: bool,
@@ -89,6 +91,10 @@ pub struct WalSender {
     pub state: String,
     /// Flushed by the standby up to here.
     pub flush: Option<Lsn>,
+    /// Replayed by the standby up to here.
+    pub replay: Option<Lsn>,
+    /// How long the standby took to confirm the latest flush. `None` once the primary is idle.
+    pub flush_lag: Option<Duration>,
     /// The priority that this process itself derives from `synchronous_standby_names`. After a
     /// reload it is the only proof that the process uses the new value.
     pub sync_priority: u32,
@@ -123,6 +129,8 @@ pub struct Slot {
     pub synced: bool,
     /// PostgreSQL 17 and later: WAL replay has invalidated the slot.
     pub conflicting: bool,
+    /// Whether it keeps vacuum from removing rows.
+    pub has_xmin: bool,
 }
 
 impl Probe {
@@ -262,6 +270,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         replay_paused: row.flag("replay_paused"),
         startup_wait: row.text("startup_wait").map(str::to_owned),
         awaits_flush: row.flag("awaits_flush"),
+        waiting_commit: row.optional("waiting_commit")?,
         has_hidden_processes: row.flag("misses_processes"),
         processes: row.required("processes")?,
         receiver: None,
@@ -292,6 +301,8 @@ fn parse_sender(row: &Row) -> Result<WalSender, SessionError> {
         application_name: row.text("application_name").unwrap_or_default().to_owned(),
         state: row.text("state").unwrap_or_default().to_owned(),
         flush: row.optional("flush_lsn")?,
+        replay: row.optional("replay_lsn")?,
+        flush_lag: row.optional("flush_lag_us")?.map(Duration::from_micros),
         sync_priority: row.optional("sync_priority")?.unwrap_or(0),
         started_at_micros: row.optional("started_at")?.unwrap_or(0),
     })
@@ -308,6 +319,7 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
         restart: row.optional("restart_lsn")?,
         wal_status: row.text("wal_status").map(str::to_owned),
         temporary: row.flag("temporary"),
+        has_xmin: row.flag("has_xmin"),
         failover: row.text("failover") == Some("true"),
         synced: row.text("synced") == Some("true"),
         conflicting: matches!(
@@ -342,17 +354,19 @@ SELECT r AS in_recovery,
  (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier,
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS control_timeline,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
- processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush
+ processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush,
+ (extract(epoch FROM waiting_commit) * 1000000)::bigint AS waiting_commit
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
  (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait,
    bool_or(lower(wait_event) IN ('walwrite', 'walsync'))
     AND NOT bool_or(lower(wait_event) IN ('walinitwrite', 'walinitsync')) AS awaits_flush,
+   min(xact_start) FILTER (WHERE wait_event = 'SyncRep') AS waiting_commit,
    bool_or(backend_type IS NULL) AS misses_processes
-  FROM (SELECT backend_type, wait_event
+  FROM (SELECT backend_type, wait_event, xact_start
     FROM (SELECT pg_catalog.pg_stat_get_backend_pid(id) AS own FROM pg_catalog.pg_stat_get_backend_idset() AS id
       WHERE pg_catalog.pg_stat_get_backend_dbid(id) = 0 OFFSET 0) AS background,
       pg_catalog.pg_stat_get_activity(own)
-    UNION ALL SELECT '', pg_catalog.pg_stat_get_backend_wait_event(id)
+    UNION ALL SELECT '', pg_catalog.pg_stat_get_backend_wait_event(id), pg_catalog.pg_stat_get_backend_xact_start(id)
     FROM pg_catalog.pg_stat_get_backend_idset() AS id
     WHERE pg_catalog.pg_stat_get_backend_xact_start(id) IS NOT NULL) AS working) AS activity,
   (SELECT count(*) AS processes FROM pg_catalog.pg_stat_get_backend_idset()) AS total";
@@ -362,7 +376,8 @@ pid, status, received_tli, latest_end_lsn, sender_port,
  (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::bigint AS silent_ms";
 
 const SENDERS: &str = "\
-SELECT w.pid, a.application_name, w.state, w.flush_lsn, w.sync_priority,
+SELECT w.pid, a.application_name, w.state, w.flush_lsn, w.replay_lsn, w.sync_priority,
+ (extract(epoch FROM w.flush_lag) * 1000000)::bigint AS flush_lag_us,
  (extract(epoch FROM a.backend_start) * 1000000)::bigint AS started_at
 FROM pg_catalog.pg_stat_get_wal_senders() AS w
 CROSS JOIN pg_catalog.pg_stat_get_activity(w.pid) AS a
@@ -370,6 +385,7 @@ ORDER BY w.pid";
 
 const SLOTS: &str = "\
 SELECT slot_name, slot_type, plugin, datoid, active_pid, restart_lsn, wal_status, temporary,
+ s.xmin IS NOT NULL OR catalog_xmin IS NOT NULL AS has_xmin,
  pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced,
  pg_catalog.to_jsonb(s) ->> 'invalidation_reason' AS invalidation_reason
 FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name";

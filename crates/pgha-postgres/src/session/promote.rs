@@ -171,10 +171,9 @@ impl Session {
         limit: Duration,
     ) -> Result<u64, SessionError> {
         let mut ended = self.count(BLOCKERS_BY_LOCK, limit).await?;
-        let by_rows = startup_wait.is_some_and(|wait| {
-            wait.starts_with("RecoveryConflict") || BUFFER_PIN_WAITS.contains(&wait)
-        });
-        if by_rows || ended == 0 && startup_wait_is_lock(startup_wait) {
+        if startup_wait_is_for_rows(startup_wait)
+            || ended == 0 && startup_wait_is_lock(startup_wait)
+        {
             ended += self.count(HOLDERS_OF_SNAPSHOTS, limit).await?;
         }
         if ended > 0 {
@@ -183,9 +182,27 @@ impl Session {
                 ?startup_wait,
                 "terminated sessions that were blocking WAL replay"
             );
+        } else if startup_wait_is_for_rows(startup_wait) {
+            // The sessions have exited, and the startup process would sleep for up to a second more.
+            self.reload_startup(limit).await?;
         }
         Ok(ended)
     }
+}
+
+impl super::Probe {
+    /// Whether WAL replay waits for a session that conflicts with it.
+    pub fn is_replay_blocked(&self) -> bool {
+        let wait = self.startup_wait.as_deref();
+        startup_wait_is_for_rows(wait) || startup_wait_is_lock(wait)
+    }
+}
+
+/// Whether the startup process waits for a snapshot or a pinned buffer.
+fn startup_wait_is_for_rows(wait: Option<&str>) -> bool {
+    wait.is_some_and(|wait| {
+        wait.starts_with("RecoveryConflict") || BUFFER_PIN_WAITS.contains(&wait)
+    })
 }
 
 /// Wait events for locks have the name of the lock's kind: `relation`, `transactionid` and so on.

@@ -144,7 +144,7 @@ impl Session {
     /// Sends SIGHUP directly to the startup process. The postmaster forwards a reload to one
     /// process at a time, and until the startup process gets it, it may request a receiver for the
     /// old upstream, even after a period without one.
-    async fn reload_startup(&self, limit: Duration) -> Result<(), SessionError> {
+    pub(super) async fn reload_startup(&self, limit: Duration) -> Result<(), SessionError> {
         if let Some(pid) = self.recovery_status(limit).await?.startup {
             signal(pid, Signal::SIGHUP)?;
         }

@@ -8,9 +8,9 @@ use crate::model::event::{Event, Layer, NodeEvent};
 use crate::time::{Clock, MS, Nanos, SECOND};
 
 impl World {
-    /// Schedules a fault to heal. In a script, faults never heal automatically.
+    /// Schedules a fault to heal. The faults of a script, and lasting ones, never do.
     pub(crate) fn heal_in(&mut self, from_ms: u64, to_ms: u64, heal: Heal) {
-        if self.transcript.is_some() {
+        if self.transcript.is_some() || self.lasting.is_some() {
             return;
         }
         let after = self.random_delay(from_ms, to_ms);
@@ -38,6 +38,7 @@ impl World {
     pub fn heal_fault(&mut self, heal: Heal) {
         match heal {
             Heal::Link(from, to) => self.cut[from][to] = false,
+            Heal::Ports(node) => self.links.closed.retain(|(_, to, _)| *to != node),
             Heal::Sidecar(node) => {
                 if std::mem::take(&mut self.nodes[node].sidecar_frozen) {
                     self.thaw(node);
@@ -116,6 +117,7 @@ impl World {
         self.healed = Some(self.now);
         self.heals.clear();
         self.link_delays.clear();
+        self.links.closed.clear();
         self.decision_crash = None;
         self.manual_promotion_armed = false;
         self.trace(None, || "everything is mended".to_owned());
@@ -128,31 +130,36 @@ impl World {
             for other in 0..self.nodes.len() {
                 self.cut[node][other] = false;
             }
-            if self.nodes[node].frozen {
-                self.heal_fault(Heal::Node(node));
-            }
-            if self.nodes[node].sidecar_frozen {
-                self.heal_fault(Heal::Sidecar(node));
-            }
-            if let Some(id) = self.nodes[node].postgres.as_ref().map(|p| p.id) {
-                self.unhang(node, id);
-                self.resume_replay(node, id);
-                self.unblock_probes(node, id);
-            }
-            self.thaw_guard(node, self.nodes[node].guard.id);
-            self.nodes[node].apply_slow = false;
-            self.nodes[node].disk_stalls = false;
-            self.resume_data_disk(node);
-            self.nodes[node].lost = false;
-            self.boot(node);
-            if self.nodes[node].sidecar.is_none() {
-                self.schedule_sidecar(node, 100 * MS, NodeEvent::SidecarStarts);
-            }
+            self.heal_node(node);
         }
         if self.profile.operations || self.transcript.is_none() {
             self.revert_operations();
         }
         self.inject_permanent_fault(&has_pending_writes);
+    }
+
+    /// Heals the faults of one node, but not of its links.
+    pub(super) fn heal_node(&mut self, node: usize) {
+        if self.nodes[node].frozen {
+            self.heal_fault(Heal::Node(node));
+        }
+        if self.nodes[node].sidecar_frozen {
+            self.heal_fault(Heal::Sidecar(node));
+        }
+        if let Some(id) = self.nodes[node].postgres.as_ref().map(|p| p.id) {
+            self.unhang(node, id);
+            self.resume_replay(node, id);
+            self.unblock_probes(node, id);
+        }
+        self.thaw_guard(node, self.nodes[node].guard.id);
+        self.nodes[node].apply_slow = false;
+        self.nodes[node].disk_stalls = false;
+        self.resume_data_disk(node);
+        self.nodes[node].lost = false;
+        self.boot(node);
+        if self.nodes[node].sidecar.is_none() {
+            self.schedule_sidecar(node, 100 * MS, NodeEvent::SidecarStarts);
+        }
     }
 }
 
@@ -171,7 +178,7 @@ mod tests {
             only: Some(BTreeSet::new()),
             ..Options::default()
         };
-        let mut simulation = Simulation::new(0, shape_of(0), &options);
+        let mut simulation = Simulation::new(0, shape_of(0, options.mode), &options);
         simulation.world.cut[0][1] = true;
         for seconds in [1, 3, 2] {
             simulation.world.heal_at(seconds * SECOND, Heal::Link(0, 1));

@@ -4,12 +4,14 @@ pub mod broken_member;
 pub mod crash;
 pub mod heal;
 mod hiccup;
+pub mod lasting;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::faults::fault::{Fault, Heal};
 use crate::faults::profile::PlannedFault;
+use crate::model::links::Port;
 use crate::model::node::Node;
 use crate::model::{DecisionCrash, World};
 
@@ -110,6 +112,13 @@ impl World {
             Fault::GuardDies => self.kill_guard(node),
             Fault::PairCut => self.cut(&[(node, other), (other, node)]),
             Fault::OneWayCut => self.cut(&[(node, other)]),
+            Fault::PortsClosed => {
+                let is_only_postgres = self.chance(50);
+                self.close(100, |(_, to, port)| {
+                    to == node && (port == Port::Postgres || !is_only_postgres)
+                });
+                self.heal_in(1000, 12_000, Heal::Ports(node));
+            }
             Fault::NodeCut => {
                 let links = self.links_of(node);
                 self.cut(&links);

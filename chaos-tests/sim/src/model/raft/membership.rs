@@ -10,6 +10,7 @@ use pgha_core::{MemberName, RaftId};
 
 use super::Entry;
 use crate::model::World;
+use crate::model::links::Port;
 use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
@@ -262,14 +263,11 @@ impl World {
             // Outside of scripts the Raft leader stops waiting at some time, as the daemon's does.
             let supported = self.supports_primary(leader, *node);
             let awaits_grant = !supported && (self.transcript.is_some() || !self.chance(1));
-            let answers = self.nodes[*node].sidecar_runs() && self.is_linked(leader, *node);
+            let answers =
+                self.nodes[*node].sidecar_runs() && self.connects(leader, *node, Port::Raft);
             let mut presence = Presence {
                 ready: own && has_log && !awaits_grant,
-                // Harmless faults do not last long enough to move a vote.
-                gone: self.transcript.is_none()
-                    && !self.profile.spares_primary()
-                    && !answers
-                    && self.chance(1),
+                gone: self.transcript.is_none() && !answers && self.chance(1),
                 answers_for: (answers && own).then_some(Duration::MAX),
             };
             // Random runs are too short for the real timeouts.

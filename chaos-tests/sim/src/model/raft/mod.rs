@@ -19,6 +19,7 @@ pub use membership::{Membership, UncommittedMembership};
 
 use crate::model::World;
 use crate::model::event::{Event, Message};
+use crate::model::links::{Port, Traffic};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos};
 
@@ -88,7 +89,7 @@ impl World {
         self.raft.heartbeat_due = !self.raft.heartbeat_due;
         for node in 0..self.nodes.len() {
             if self.nodes[node].sidecar_runs() {
-                if self.raft.heartbeat_due {
+                if self.raft.heartbeat_due && !self.nodes[node].disk_hangs {
                     self.send_heartbeats(node);
                 }
                 self.refresh_view(node);
@@ -107,7 +108,11 @@ impl World {
 
     fn reached_by(&self, node: usize) -> impl Iterator<Item = usize> {
         (0..self.nodes.len())
-            .filter(move |other| self.nodes[*other].sidecar_runs() && self.is_linked(node, *other))
+            .filter(move |other| {
+                self.nodes[*other].sidecar_runs() && self.connects(node, *other, Port::Raft)
+            })
+            .filter(move |other| self.stall_of((node, *other, Traffic::Log)) == 0)
+            .filter(move |other| !self.nodes[node].disk_hangs && !self.nodes[*other].disk_hangs)
             .filter(move |other| self.same_generation(node, *other))
     }
 

@@ -7,7 +7,7 @@ use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::{MemberReport, Role};
 use pgha_node::context::Joined;
 use pgha_node::lag::{lag_of, primary_wal_end};
-use pgha_node::status::sync_status;
+use pgha_node::status::{sync_status, write_obstacle};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{Sample, gauge, labelled};
@@ -26,6 +26,12 @@ pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
         "pgha_commits_wait_for",
         "Number of synchronous standbys that must confirm a commit.",
         u64::from(sync_status(&view, &reports).count),
+    ));
+    let primary = view.state.primary().and_then(|it| reports.report(&it.node));
+    families.push(gauge(
+        "pgha_commits_blocked",
+        "1 if the primary holds the lease but cannot complete commits.",
+        primary.and_then(write_obstacle).is_some().into(),
     ));
     let upgrade = view
         .state

@@ -11,6 +11,7 @@ use crate::state::{Fitness, Revoked};
 use crate::{ClusterState, Epoch, Level, MemberName};
 
 /// A report, and whether its member may be promoted.
+#[derive(Clone)]
 pub(super) struct Candidate<'a> {
     pub(super) report: &'a MemberReport,
     pub(super) wal_position: &'a WalPosition,
@@ -24,11 +25,15 @@ pub(super) struct Candidate<'a> {
 }
 
 /// Of two candidates with the same WAL, the one with the greater preference is promoted.
-pub(super) type Preference = (Reverse<Readiness>, bool);
+pub(super) type Preference = (Reverse<Readiness>, Reverse<u32>, bool);
 
 impl Candidate<'_> {
-    pub(super) const fn preference(&self) -> Preference {
-        (Reverse(self.report.readiness), self.is_same_site)
+    pub(super) fn preference(&self) -> Preference {
+        (
+            Reverse(self.report.readiness),
+            Reverse(self.report.backlog_class()),
+            self.is_same_site,
+        )
     }
 }
 

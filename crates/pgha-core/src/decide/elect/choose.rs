@@ -282,7 +282,7 @@ fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
         && input.state.data_members().count() > 1
 }
 
-/// Ranks by timeline, then end of WAL, then readiness, site and priority, then name. A timeline
+/// Ranks by timeline, then end of WAL, then [`Preference`] and priority, then name. A timeline
 /// that is not known to have opened may still have served, and its writes are newer however far an
 /// older timeline extends. Where [`is_replica_preferred`], or if the fenced primary has just
 /// failed to start, a replica within the lag limit outranks it. A former primary that runs as a

@@ -8,10 +8,11 @@
 use std::time::Duration;
 
 use super::candidate::Candidate;
+use crate::decide::links;
 use crate::decide::reports::Reports;
 use crate::decide::{Action, Decision, Input, Upstream, verified_stream};
 use crate::lineage::{Position, Verdict};
-use crate::report::{Fetch, MemberState, Role};
+use crate::report::{Fetch, MemberState, Port, Role};
 use crate::state::{Fitness, Revoked};
 use crate::{Level, Lsn, MemberName, Reason, TimelineId};
 
@@ -101,6 +102,9 @@ fn source<'a, 'b>(
             || candidate.is_lossless_target
             || candidate.preference() > other.preference())
             && other_position.running
+            && !candidate
+                .report
+                .cannot_connect(&other.report.name, Port::Postgres)
             && !other_position.former_primary
             && wal_extent(position) > wal_extent(own)
             && may_stream(input, own, &other.report.name, position)
@@ -165,6 +169,9 @@ pub(in crate::decide) fn fetch_if_requested(
     let Some(position) = position.filter(|position| position.index == revoked.index) else {
         return false;
     };
+    if links::report(input).is_some_and(|it| it.fails(&fetch.from, Port::Postgres)) {
+        return false;
+    }
     let target = &position.position;
     let upstream = input.local.upstream.as_ref();
     match upstream {

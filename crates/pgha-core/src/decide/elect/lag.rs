@@ -6,7 +6,7 @@ use crate::lineage::Position;
 use crate::report::{MemberReport, WalPosition};
 use crate::state::{Fitness, PrimaryRecord, Revoked};
 use crate::sync::{PromotionRefused, SyncReport, may_promote};
-use crate::{Lsn, TimelineId};
+use crate::{Level, Lsn, TimelineId};
 
 /// Why a candidate lacks more than an automatic failover may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,9 +89,38 @@ fn sync_violation(
     revoked: &Revoked,
     candidate: &Candidate<'_>,
 ) -> Option<PromotionRefused> {
+    let refusal = refusal_by(input, reports, revoked, candidate, |_| true)?;
+    if input.state.level < Level::V0_6 {
+        return Some(refusal);
+    }
+    // A member that is further ahead may be out of reach. The rule holds for any subset of the
+    // answers, because the others might have been lost.
+    let own = &candidate.wal_position.position;
+    refusal_by(input, reports, revoked, candidate, |it| {
+        (it.timeline, it.end) <= (own.timeline, own.end)
+    })?;
+    // A primary whose Raft store hangs cannot answer, but its release has the end of its WAL.
+    let previous = revoked
+        .previous
+        .as_ref()
+        .filter(|it| it.opened && revoked.cause.is_step_down());
+    let end = previous.and_then(|it| reports.released(it.epoch)?.shutdown_lsn);
+    end.is_none_or(|end| shared_lsn(input, revoked, own) < end)
+        .then_some(refusal)
+}
+
+/// Applies the rule of P2 to the answers whose position `counts`.
+fn refusal_by(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    revoked: &Revoked,
+    candidate: &Candidate<'_>,
+    counts: impl Fn(&Position) -> bool,
+) -> Option<PromotionRefused> {
     let in_force = input.state.guaranteed_sets()?;
     let lineage = &input.state.lineage;
     let answers: Vec<_> = current_answers(input, reports, revoked)
+        .filter(|(_, answer)| counts(&answer.position))
         .filter(|(report, _)| report.system_identifier == input.state.system_identifier)
         .map(|(report, position)| match position.former_primary {
             true => (report, position, Fitness::OnHistory),

@@ -4,6 +4,7 @@
 
 mod candidate;
 mod choose;
+mod cut_off;
 mod entry;
 mod fetch;
 mod former;
@@ -68,37 +69,58 @@ pub(super) fn elect(
     }
     impaired::reject(input, reports, revoked, &mut candidates);
     reject_failing(input, reports, revoked, &mut candidates);
+    // A member with bad links is still better than no primary.
+    let mut connected = candidates.clone();
+    let has_rejected = cut_off::reject(input, reports, revoked.requested_target(), &mut connected);
+    if !elect_among(input, reports, revoked, &connected, decision) && has_rejected {
+        decision.why.cluster = None;
+        elect_among(input, reports, revoked, &candidates, decision);
+    }
+}
+
+/// Proposes one of `candidates`, or waits for something. Returns false if none can be promoted.
+fn elect_among(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    revoked: &Revoked,
+    candidates: &[Candidate<'_>],
+    decision: &mut Decision,
+) -> bool {
     let epoch = input.state.epoch;
-    let waiting = wait_for_reports(input, reports, revoked, &candidates, decision);
-    let returning = wait_for_returning_member(input, reports, &candidates, decision);
+    let waiting = wait_for_reports(input, reports, revoked, candidates, decision);
+    let returning = wait_for_returning_member(input, reports, candidates, decision);
     let wait = Wait { waiting, returning };
-    let chosen = match choose::choose(input, reports, revoked, &candidates, wait) {
+    let chosen = match choose::choose(input, reports, revoked, candidates, wait) {
         Choice::Elect(best)
-            if impaired::wait_for_better(input, reports, revoked, &candidates, best, decision) =>
+            if impaired::wait_for_better(input, reports, revoked, candidates, best, decision) =>
         {
             Choice::Wait
         }
         chosen => chosen,
     };
-    if let Some(text) = fetch_first(input, reports, revoked, &candidates, &chosen, decision) {
+    if let Some(text) = fetch_first(input, reports, revoked, candidates, &chosen, decision) {
         decision.why.cluster = Some((Reason::NoPrimary, format!("epoch {epoch}: {text}")));
-        return;
+        return true;
     }
     match chosen {
         Choice::Elect(candidate) => {
-            if let Some(text) = wait_for_retry(input, revoked, &candidates, candidate, decision) {
+            if let Some(text) = wait_for_retry(input, revoked, candidates, candidate, decision) {
                 decision.why.cluster = Some((Reason::StartFailed, text));
-                return;
+                return true;
             }
-            let primary = entry::entry(input, reports, revoked, &candidates, candidate);
+            let primary = entry::entry(input, reports, revoked, candidates, candidate);
             decision.propose(Command::Primary(primary));
         }
         Choice::Wait => {
             let text = format!("epoch {epoch}: waiting for members to report their WAL positions");
             decision.why.cluster = Some((Reason::NoPrimary, text));
         }
-        Choice::Stuck(reason, text) => decision.why.cluster = Some((reason, text)),
+        Choice::Stuck(reason, text) => {
+            decision.why.cluster = Some((reason, text));
+            return false;
+        }
     }
+    true
 }
 
 /// Requests a WAL fetch if the election needs one first, and returns its description.
@@ -165,7 +187,16 @@ fn wait_for_returning_member(
 /// none until there is a primary to clone from.
 fn may_answer(reports: &Reports<'_>, name: &MemberName) -> bool {
     let answers = |report: &MemberReport| {
-        !report.shutting_down && !report.reports_no_data() && !report.disk_hangs()
+        // With synchronous standbys, no commit is lost by not waiting for a faulty member.
+        let is_faulty = report.health.is_late
+            || report.reason == Some(Reason::Hung)
+            || cut_off::reason(reports.input, reports, report).is_some();
+        let is_dispensable = is_faulty && reports.input.state.guaranteed_sets().is_some();
+        !report.shutting_down
+            && !report.reports_no_data()
+            && !report.disk_hangs()
+            && !report.health.store_stalls
+            && !is_dispensable
     };
     reports.fresh(name).is_some_and(answers)
 }

@@ -7,6 +7,7 @@ use super::facts::{configured_upstream, has_no_fallback, keeps_too_little, prima
 use crate::decide::local::Upstream;
 use crate::decide::{Input, slot_name};
 use crate::report::MemberState;
+use crate::settings::SyncMode;
 use crate::state::{ClusterState, PrimaryRecord};
 use crate::{MemberName, Mono};
 
@@ -27,7 +28,7 @@ pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upst
     let Some(name) = configured_upstream(input, record) else {
         return primary;
     };
-    if can_stream_from(input, record, name) {
+    if can_stream_from(input, record, name) && !is_needed_as_standby(input, record) {
         let address = &input.state.members.get(name)?.addresses.postgres;
         return Some(Upstream {
             node: name.clone(),
@@ -36,6 +37,21 @@ pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upst
         });
     }
     primary.filter(|_| !has_no_fallback(input))
+}
+
+/// Whether `strict` commits block unless this member streams from the primary.
+fn is_needed_as_standby(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+    let (state, me) = (input.state, &input.me.name);
+    let stall = input
+        .live_report(&record.node)
+        .and_then(|it| it.commit_stall());
+    state.settings.sync_mode == SyncMode::Strict
+        && !has_no_fallback(input)
+        && state
+            .members
+            .get(me)
+            .is_some_and(|it| it.can_be_sync_standby())
+        && (stall.is_some() || state.sync_set().lists(me))
 }
 
 /// Whether this member can stream from the replica `name`. It must follow the current epoch's

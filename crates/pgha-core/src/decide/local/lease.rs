@@ -70,6 +70,11 @@ impl LeaseView {
         self.epoch == epoch && matches!(self.hold, Hold::Held(_))
     }
 
+    /// Whether a quorum has answered in time.
+    pub fn is_renewed(&self, now: Mono) -> bool {
+        matches!(self.hold, Hold::Held(deadlines) if now < deadlines.hold)
+    }
+
     /// For how long the holder was out of contact with a quorum, if that has ended since the view
     /// `before`: with a renewal, or with the news of a later epoch.
     pub fn hiccup_since(&self, before: &Self, timing: LeaseTiming, now: Mono) -> Option<Duration> {

@@ -1,5 +1,6 @@
 //! What a member sees of its own node.
 
+mod commit_wait;
 mod job;
 mod lease;
 mod observed;
@@ -36,6 +37,7 @@ pub use probe::{Probe, Sender, SlotError, UserSlot};
 pub use receiver::Receivers;
 pub use requests::Requests;
 pub use slot_copies::{SlotComparison, SlotCopies};
+pub(super) use synchronized::STANDBY_LAG_MAX;
 pub use synchronized::Synchronized;
 
 /// What a member sees of its own node.
@@ -216,6 +218,14 @@ pub struct Local {
     pub swapped_for: Option<SystemIdentifier>,
     /// Which synchronous standbys PostgreSQL waits for.
     pub synchronous: Synchronized,
+    /// The last epoch that this primary ended because its commits were blocked, and how it stopped.
+    pub stepped_down: Option<(Epoch, StopMode)>,
+    /// When the last failed test connection to each port was begun.
+    pub failed_connections: BTreeMap<(MemberName, crate::report::Port), Mono>,
+    /// The recent duration of an fsync in the Raft store, or of one that has not returned.
+    pub store_fsync: Duration,
+    /// On the Raft leader: since when another voter is better placed to lead.
+    pub outranked_since: Option<Mono>,
 }
 
 /// See [`Local::unreplayed`].

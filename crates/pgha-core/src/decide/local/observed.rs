@@ -158,9 +158,8 @@ impl Local {
             self.settled = None;
         }
         if !probe.in_recovery {
-            let is_interrupted = self.lease.is_interrupted(probe.at);
             self.synchronous
-                .record_probe(&probe, is_interrupted, self.latency);
+                .record_probe(&probe, &self.lease, self.latency);
         }
         if self
             .probe

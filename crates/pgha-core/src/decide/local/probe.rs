@@ -50,6 +50,12 @@ pub struct Probe {
     pub paused: bool,
     /// On a standby: replay is waiting for `recovery_min_apply_delay`.
     pub is_delayed: bool,
+    /// On a standby: replay is waiting for a query that conflicts with it.
+    pub is_replay_blocked: bool,
+    /// On a primary: identifies the oldest transaction whose commit waits for standbys.
+    pub waiting_commit: Option<i64>,
+    /// The physical slots that hold an `xmin`, and that nothing streams from.
+    pub idle_xmin_slots: Vec<String>,
 }
 
 /// A slot that is not for a member.
@@ -89,14 +95,29 @@ pub struct SlotError {
 }
 
 /// A standby that receives from the primary, as PostgreSQL shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Sender {
     /// The standby.
     pub standby: MemberName,
     /// How far it has confirmed that WAL is on its disk.
     pub flushed: Lsn,
+    /// How far it has confirmed that WAL is replayed.
+    pub replayed: Lsn,
+    /// How long its latest confirmation took. `None` on an idle primary.
+    pub flush_lag: Option<std::time::Duration>,
     /// The priority that its walsender gives it; `None` where it does not count.
     pub priority: Option<usize>,
     /// When the walsender began, by PostgreSQL's clock in microseconds.
     pub since: i64,
+}
+
+impl Sender {
+    /// The position that commits wait for.
+    pub(super) const fn position(&self, by_replay: bool) -> Lsn {
+        if by_replay {
+            self.replayed
+        } else {
+            self.flushed
+        }
+    }
 }

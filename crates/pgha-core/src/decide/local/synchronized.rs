@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Probe, Sender};
-use crate::sync::{InForce, LoadedSet, SyncSet, Walsender, WalsenderStatus, effective_set};
+use super::commit_wait::CommitWait;
+use super::{LeaseView, Probe, Sender};
+use crate::sync::{
+    InForce, LoadedSet, SyncSet, Walsender, WalsenderStatus, effective_set, released_by,
+};
 use crate::{Lsn, MemberName, Mono};
 
 /// A standby is caught up while it has flushed what the primary had this long ago. Otherwise it is
 /// removed from the set, so that commits stop waiting for it.
-const STANDBY_LAG_MAX: Duration = Duration::from_millis(700);
+pub(in crate::decide) const STANDBY_LAG_MAX: Duration = Duration::from_millis(700);
 /// A standby that is behind counts as stalled once it has flushed nothing for this long.
 const STANDBY_STALL_MAX: Duration = Duration::from_secs(3);
 /// How long a standby has to reconnect after its walsender was restarted. If it counted as lost at
@@ -43,6 +46,10 @@ pub struct Synchronized {
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
     /// How far each connected standby has flushed, and when it last advanced or had all WAL.
     progress: BTreeMap<MemberName, (Lsn, Mono)>,
+    /// The standbys whose replay has held up a commit, and has not caught up since.
+    slow_to_replay: BTreeSet<MemberName>,
+    /// Whether commits complete.
+    pub(in crate::decide) wait: CommitWait,
     /// When enough standbys last reconnected to release the waiting commits.
     pub(in crate::decide) unblocked_at: Mono,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
@@ -51,6 +58,8 @@ pub struct Synchronized {
     pub unconfirmed: u64,
     /// See [`crate::report::Standbys::synchronous_commit`].
     pub synchronous_commit: Option<String>,
+    /// See [`crate::report::Standbys::opted_out`].
+    pub opted_out: Option<String>,
 }
 
 impl Synchronized {
@@ -137,9 +146,11 @@ impl Synchronized {
         }
     }
 
-    /// Records a probe of the primary. While its own contact `is_interrupted`, no standby loses its
+    /// Records a probe of the primary. While its own contact is interrupted, no standby loses its
     /// caught-up status.
-    pub(super) fn record_probe(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
+    pub(super) fn record_probe(&mut self, probe: &Probe, lease: &LeaseView, latency: Duration) {
+        let is_interrupted = lease.is_interrupted(probe.at);
+        self.record_wait(probe, lease, latency);
         self.begun_at.get_or_insert(probe.received);
         self.record_progress(probe, is_interrupted);
         self.recent_lsns.push_back((probe.at, probe.received));
@@ -149,7 +160,15 @@ impl Synchronized {
             self.recent_lsns.pop_front();
         }
         let least = self.recent_lsns.front().map_or(Lsn::ZERO, |(_, end)| *end);
-        let keeps_up = |sender: &&Sender| sender.flushed >= least;
+        for sender in &probe.senders {
+            if sender.replayed >= least {
+                self.slow_to_replay.remove(&sender.standby);
+            } else if self.wait.awaits_replay {
+                self.slow_to_replay.insert(sender.standby.clone());
+            }
+        }
+        let keeps_up =
+            |it: &&Sender| it.flushed >= least && !self.slow_to_replay.contains(&it.standby);
         let current = probe.senders.iter().filter(keeps_up);
         if !is_interrupted {
             self.caught_up.clear();
@@ -179,14 +198,39 @@ impl Synchronized {
         }
     }
 
+    fn record_wait(&mut self, probe: &Probe, lease: &LeaseView, latency: Duration) {
+        let set = self.newest();
+        let released = |by_replay: bool| {
+            if set.confirmations() == 0 {
+                return Some(probe.received);
+            }
+            let senders = Vec::from_iter(probe.senders.iter().map(|it| Walsender {
+                standby: &it.standby,
+                set: &set,
+                flushed: it.position(by_replay),
+            }));
+            (0..senders.len())
+                .filter_map(|it| released_by(it, &senders))
+                .max()
+        };
+        self.wait
+            .record_waiter(probe, released(false), STANDBY_LAG_MAX + latency);
+        self.wait.record_release(
+            probe,
+            released(self.wait.awaits_replay),
+            lease.is_renewed(probe.at),
+        );
+    }
+
     fn record_progress(&mut self, probe: &Probe, is_interrupted: bool) {
         let progress = |sender: &Sender| {
-            let is_awaited = sender.flushed < probe.received && !is_interrupted;
+            let position = sender.position(self.wait.awaits_replay);
+            let is_awaited = position < probe.received && !is_interrupted;
             let before = self.progress.get(&sender.standby).copied();
-            let unchanged = before.filter(|(flushed, _)| is_awaited && *flushed >= sender.flushed);
+            let unchanged = before.filter(|(known, _)| is_awaited && *known == position);
             (
                 sender.standby.clone(),
-                unchanged.unwrap_or((sender.flushed, probe.at)),
+                unchanged.unwrap_or((position, probe.at)),
             )
         };
         let was_blocked = self.lacks_standbys();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Reports, TRANSFER_DELAY};
 use crate::decide::{Action, Decision, Input};
 use crate::membership::has_pending_voters;
-use crate::state::PrimaryRecord;
+use crate::report::MemberReport;
 use crate::{ClusterState, Command, Level, MemberName, RaftId};
 
 /// The length of a member's turn. Two attempts never fall into the same one.
@@ -16,6 +16,9 @@ const TURN_NANOS: u64 = TRANSFER_DELAY.as_secs() * 1_000_000_000;
 /// An attempt delays proposals, so one that only improves the site is repeated less often. This
 /// is a prime number of turns, so that every voter gets one.
 const SITE_RETRY_DELAY: Duration = Duration::from_secs(33);
+
+/// Members notice within this time of each other that one has failed or returned.
+const RANK_MARGIN: Duration = Duration::from_millis(500);
 
 /// How well a member is placed to be the Raft leader. The greater is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,29 +38,31 @@ enum Place {
     SiteWithoutData,
 }
 
-fn rank(
-    state: &ClusterState,
-    primary: &MemberName,
-    name: &MemberName,
-    unreached: &BTreeSet<MemberName>,
-) -> Rank {
+/// Ranks the member of `report`. `unreached` stands in for its links below feature level 11.
+fn rank(state: &ClusterState, report: &MemberReport, unreached: &BTreeSet<MemberName>) -> Rank {
+    let (name, primary) = (&report.name, state.primary().map(|it| &it.node));
     let (site, is_site_aware) = (state.site_of(name), state.is_site_aware());
-    let place = if name == primary {
-        Place::Primary
-    } else if is_site_aware && site == state.site_of(primary) {
-        Place::PrimarySite
-    } else if is_site_aware
-        && state
-            .data_members()
-            .all(|(it, _)| state.site_of(it) != site)
-    {
-        Place::SiteWithoutData
-    } else {
-        Place::Elsewhere
+    let place = match primary {
+        None => Place::Elsewhere,
+        Some(primary) if name == primary => Place::Primary,
+        Some(primary) if is_site_aware && site == state.site_of(primary) => Place::PrimarySite,
+        Some(_)
+            if is_site_aware
+                && state
+                    .data_members()
+                    .all(|(it, _)| state.site_of(it) != site) =>
+        {
+            Place::SiteWithoutData
+        }
+        Some(_) => Place::Elsewhere,
+    };
+    let (silent, lost) = match &report.links {
+        Some(links) => (&links.silent, links.silent.len() + links.one_way.len()),
+        None => (unreached, if is_site_aware { unreached.len() } else { 0 }),
     };
     Rank {
-        reaches_primary: !unreached.contains(primary),
-        unreached: Reverse(if is_site_aware { unreached.len() } else { 0 }),
+        reaches_primary: primary.is_none_or(|it| !silent.contains(it)),
+        unreached: Reverse(lost),
         place,
     }
 }
@@ -66,26 +71,30 @@ fn rank(
 fn better_leaders<'a>(
     input: &Input<'a>,
     reports: &Reports<'_>,
-    primary: &MemberName,
 ) -> (Option<Rank>, Vec<(Rank, &'a MemberName)>) {
     let (state, me) = (input.state, &input.me.name);
-    // A Raft leader that was removed cannot take its own vote away.
-    let stays = !input.local.shutting_down && state.members.contains_key(me);
-    let own = stays.then(|| rank(state, primary, me, &input.surely_unreached()));
+    let primary = state.primary().map(|it| &it.node);
+    // A Raft leader that was removed has no report, and cannot take its own vote away.
+    let own = reports.own.as_ref().filter(|it| !it.shutting_down);
+    let own = own.map(|it| rank(state, it, &input.surely_unreached()));
     // The primary may just have failed, which is the worst time for a transfer.
-    let is_doubtful = reports.fresh(primary).is_none();
+    let is_doubtful = primary.is_some_and(|it| reports.fresh(it).is_none());
     let better = input
         .raft
         .voters
         .values()
         .filter(|name| *name != me)
         .filter_map(|name| {
-            let report = reports.fresh(name).filter(|it| !it.shutting_down)?;
-            let other = rank(state, primary, name, &report.unreached);
+            let report = reports
+                .fresh(name)
+                .filter(|it| !it.shutting_down && !it.health.store_stalls)?;
+            let other = rank(state, report, &report.unreached);
             let is_better = match own {
-                None => name != primary,
+                None => Some(name) != primary,
                 Some(own) if is_doubtful => {
-                    other.reaches_primary && !own.reaches_primary && !report.grant.silent
+                    other.reaches_primary
+                        && !own.reaches_primary
+                        && (report.links.is_some() || !report.grant.silent)
                 }
                 Some(own) => other > own,
             };
@@ -100,20 +109,43 @@ fn better_leaders<'a>(
 pub(super) fn transfer_leadership(
     input: &Input<'_>,
     reports: &Reports<'_>,
-    record: &PrimaryRecord,
     decision: &mut Decision,
 ) {
-    let (own, better) = better_leaders(input, reports, &record.node);
-    if better.is_empty() || input.state.handover.is_some() {
+    let (own, better) = better_leaders(input, reports);
+    let Some(&(best, _)) = better.first() else {
+        return;
+    };
+    let (record, has_links) = (input.state.primary(), input.state.level >= Level::V0_6);
+    let holder = record.and_then(|it| reports.fresh(&it.node));
+    let commits = holder.is_some_and(|it| it.gate_open.is_some() && it.commit_stall().is_none());
+    // Clients may be waiting for a member that this one does not reach.
+    let is_urgent = has_links
+        && !commits
+        && own.is_some_and(|own| {
+            best > Rank {
+                place: best.place,
+                ..own
+            }
+        });
+    let is_settled =
+        record.is_some_and(|it| it.opened || holder.is_none()) && input.state.handover.is_none();
+    if !is_urgent && !is_settled {
         return;
     }
-    let can_wait = own.is_some_and(|it| it.reaches_primary);
+    let since = *decision
+        .outranked_since
+        .insert(input.local.outranked_since.unwrap_or(input.now));
+    let can_wait = !is_urgent && own.is_some_and(|it| it.reaches_primary);
     let tried = input.raft.transfer_tried.unwrap_or_default();
     let is_retry = tried > input.since.phase;
-    let due = match is_retry && can_wait && record.node != input.me.name {
+    let mut due = match is_retry && can_wait && record.is_some_and(|it| it.node != input.me.name) {
         true => tried + SITE_RETRY_DELAY,
+        false if is_urgent => tried + TRANSFER_DELAY,
         false => input.since.phase.max(tried) + TRANSFER_DELAY,
     };
+    if has_links && own.is_some() {
+        due = due.max(since + RANK_MARGIN + input.local.latency);
+    }
     if input.now < due {
         // Wake exactly then: in a quiet cluster the next event may be the primary's failure, the
         // worst time for a transfer.
@@ -124,7 +156,7 @@ pub(super) fn transfer_leadership(
     }
     // A member to which a transfer failed may never be able to take over, so retries rotate
     // through all.
-    let is_tried = |(rank, _): &&(Rank, _)| is_retry || *rank == better[0].0;
+    let is_tried = |(rank, _): &&(Rank, _)| is_retry || *rank == best;
     let count = better.iter().filter(is_tried).count() as u64;
     let next = usize::try_from(tried.as_nanos() / TURN_NANOS % count).unwrap_or(0);
     decision.act(Action::TransferLeadership(better[next].1.clone()));

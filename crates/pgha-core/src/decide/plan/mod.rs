@@ -40,7 +40,12 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
                 standby_cluster::adopt_source_history(input, &reports, source, decision);
             }
             None if major_upgrade::cut_over(input, &reports, revoked, decision) => {}
-            None => elect::elect(input, &reports, revoked, decision),
+            None => {
+                elect::elect(input, &reports, revoked, decision);
+                if decision.why.cluster.is_some() {
+                    leadership::transfer_leadership(input, &reports, decision);
+                }
+            }
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),
     }

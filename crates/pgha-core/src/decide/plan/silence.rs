@@ -28,7 +28,33 @@ pub(super) fn expired(
         return Some(expired(reporters, Some(why), timing.silent_after()));
     }
     let reporters = silent_quorum(input, reports, record, decision)?;
-    Some(expired(reporters, None, timing.failover_after()))
+    (!wait_for_refused_primary(input, reports, record, decision))
+        .then(|| expired(reporters, None, timing.failover_after()))
+}
+
+/// Returns true while a primary that is in contact with a quorum may regain its lease. The voters
+/// refuse it if it is late to store a change of voters. As with any stalled disk, it gets
+/// `primary_hang_ms` (P11). Its last report may be from before the suspension.
+fn wait_for_refused_primary(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
+    let holder = reports
+        .fresh(&record.node)
+        .filter(|it| it.reason == Some(Reason::Suspended) || it.gate_open == Some(record.epoch));
+    let links = holder.and_then(|it| it.links.as_ref());
+    let is_connected = links.is_some_and(|links| input.is_quorum(|it| links.is_mutual(it)));
+    let until = input
+        .since
+        .voters
+        .filter(|_| is_connected)
+        .map(|at| at + input.local.health.timeout());
+    until.is_some_and(|until| {
+        decision.wake(input.now, until);
+        input.now < until
+    })
 }
 
 /// Why the primary resigned, if it reports that it did. `failover_delay_ms` does not apply, because

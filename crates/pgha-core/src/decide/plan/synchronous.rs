@@ -94,7 +94,7 @@ fn plan_step(
             *name != record.node
                 && member.can_be_sync_standby()
                 && !there(&name)
-                && reports.fresh(name).is_some()
+                && reports.fresh(name).is_some_and(|it| can_attach(it, record))
         };
         let until = input.since.opened + ATTACH_TIMEOUT + input.local.latency * 2;
         if input.now < until && state.data_members().any(is_expected) {
@@ -108,6 +108,15 @@ fn plan_step(
         return Some(SyncStep::To(wanted));
     }
     next_step(&newest, &wanted).map(SyncStep::To)
+}
+
+/// Whether nothing is known that keeps the member from following the primary.
+fn can_attach(report: &MemberReport, record: &PrimaryRecord) -> bool {
+    let is_cut_off = report
+        .links
+        .as_ref()
+        .is_some_and(|it| it.silent.contains(&record.node));
+    !report.health.store_stalls && !report.disk_hangs() && !is_cut_off
 }
 
 /// Why a replica that reports itself as streaming is not yet, or may soon be reconnected: its own

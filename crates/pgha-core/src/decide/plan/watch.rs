@@ -43,9 +43,7 @@ pub(super) fn watch(
         if let Some(opened) = opened {
             return decision.propose(Command::Opened(opened));
         }
-        if holder.is_none() {
-            transfer_leadership(input, reports, record, decision);
-        }
+        transfer_leadership(input, reports, decision);
         // The previous primary forgets its measurement once this one serves.
         journal_downtime(input, reports, decision);
         if let Some(holder) = holder.filter(|report| report.integrity.forbids_writes()) {
@@ -71,7 +69,7 @@ pub(super) fn watch(
     if let Some(holder) = holder {
         repair::hand_over(input, reports, record, holder, decision);
     }
-    transfer_leadership(input, reports, record, decision);
+    transfer_leadership(input, reports, decision);
     automatic::run_schedule(input, reports, record, decision);
     automatic::leave_taken_timeline(input, record, decision);
     automatic::journal_slots(input, holder, decision);

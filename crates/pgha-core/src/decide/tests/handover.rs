@@ -10,7 +10,7 @@ use crate::downtime::{Basis, LastWritable};
 use crate::journal::Cause;
 use crate::report::{MemberState, PoolReport};
 use crate::sync::{Method, SyncSet};
-use crate::{Epoch, Lsn, Mono, Nonce, StartKind, TimelineId};
+use crate::{Epoch, Mono, Nonce, StartKind, TimelineId};
 
 #[test]
 fn a_holder_that_dies_during_a_handover_is_failed_over_at_once() {
@@ -327,9 +327,8 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
     scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
     let returned = Sender {
         standby: name(3),
-        flushed: Lsn::ZERO,
         priority: Some(1),
-        since: 0,
+        ..Sender::default()
     };
     for (senders, expected) in [(vec![], None), (vec![returned], Some(NOW))] {
         scene.local.record_probe(Probe {

@@ -43,7 +43,7 @@ fn replica(id: u64, disk: DiskState, logins_fail: bool) -> MemberReport {
         health: HealthReport {
             disk,
             logins_fail,
-            advances: false,
+            ..HealthReport::default()
         },
         ..report_of(id)
     }

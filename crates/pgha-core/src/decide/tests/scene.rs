@@ -161,6 +161,11 @@ impl Scene {
         replay_progress(&self.input(&self.fresh()))
     }
 
+    /// The problem that this primary shows about its commits.
+    pub(super) fn commits_finding(&self) -> Option<crate::report::Finding> {
+        commits_finding(&self.input(&self.fresh()))
+    }
+
     /// What this member reports.
     pub(super) fn own_report(&self) -> MemberReport {
         report(&self.input(&self.fresh()), &Rationale::default()).expect("a member")

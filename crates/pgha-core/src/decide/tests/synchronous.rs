@@ -11,12 +11,12 @@ use crate::sync::{Method, SyncSet};
 use crate::{Epoch, Level, Lsn, MemberName, Reason, StartKind};
 use std::time::Duration;
 
-fn set(names: &[u64], count: usize) -> SyncSet<MemberName> {
+pub(super) fn set(names: &[u64], count: usize) -> SyncSet<MemberName> {
     let names = names.iter().map(|number| name(*number)).collect();
     SyncSet::new(names, count, Method::Quorum).expect("valid")
 }
 
-fn apply_step(scene: &mut Scene, step: SyncStep) {
+pub(super) fn apply_step(scene: &mut Scene, step: SyncStep) {
     let from = scene.state.synchronous.as_ref().map(|s| s.index);
     scene.apply(Command::Synchronize(Synchronize {
         epoch: scene.state.epoch,
@@ -27,7 +27,7 @@ fn apply_step(scene: &mut Scene, step: SyncStep) {
 }
 
 /// n2 is the primary, and its commits wait for one of n1 and n3.
-fn synchronous(mode: SyncMode) -> Scene {
+pub(super) fn synchronous(mode: SyncMode) -> Scene {
     let mut scene = Scene::new();
     scene.state.level = Level::V0_2;
     scene.state.settings.sync_mode = mode;
@@ -313,12 +313,12 @@ fn asynchronous_again_by_one_entry() {
     assert_eq!(proposed(&scene), None);
 }
 
-fn sender(standby: u64, flushed: u64) -> Sender {
+pub(super) fn sender(standby: u64, flushed: u64) -> Sender {
     Sender {
         standby: name(standby),
         flushed: Lsn(flushed),
         priority: Some(1),
-        since: 0,
+        ..Sender::default()
     }
 }
 
@@ -454,9 +454,7 @@ fn a_reconnected_standby_counts_once_its_own_probe_has_shown_that() {
     local.record_reconnect(&[name(1)], NOW);
     let sender = |number| Sender {
         standby: name(number),
-        flushed: Lsn::ZERO,
-        priority: None,
-        since: 0,
+        ..Sender::default()
     };
     let connected = |ms| {
         let probe = Probe {

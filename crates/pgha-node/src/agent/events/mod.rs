@@ -75,6 +75,10 @@ impl Agent {
             }
             Event::Synchronized(applied) => self.handle_synchronized(applied),
             Event::Reconnected => self.probe_now(),
+            Event::LinkTestFailed(port, at) => {
+                let last = self.local.failed_connections.entry(port).or_default();
+                *last = at.max(*last);
+            }
             Event::Slots(outcome) => {
                 if let Err(error) = outcome {
                     tracing::warn!(error, "could not update replication slots");

@@ -10,6 +10,7 @@ use pgha_data::clear_rewound;
 use pgha_guard::clock;
 
 use crate::agent::Agent;
+use crate::operations::local_operations::record_event;
 use crate::postgres::ProbeReport;
 
 impl Agent {
@@ -53,6 +54,14 @@ impl Agent {
                 self.local.health.record_progress(Some(step), clock::now());
             }
             ProbeReport::ShutdownProgress => self.local.record_shutdown_progress(clock::now()),
+            ProbeReport::ReplayUnblocked(count) => {
+                let node = Arc::clone(&self.context.node);
+                let text = format!(
+                    "terminated {count} session(s) on {} that blocked WAL replay, because the cluster needs this standby",
+                    self.me.name
+                );
+                tokio::spawn(async move { record_event(&node, "replay_conflict", &text).await });
+            }
             ProbeReport::LeftRecovery => {
                 self.local.record_recovery_exit(clock::now());
                 self.probe_now();

@@ -52,6 +52,11 @@ impl Agent {
             Action::Begin(kind) => self.start_job(kind.clone()),
             Action::CancelJob => self.cancel_job(),
             Action::Abandon => self.abandon(),
+            Action::StepDown(epoch, mode) => {
+                tracing::error!(%epoch, "commits are blocked and another member can take over: stepping down");
+                self.local.stepped_down = Some((*epoch, *mode));
+            }
+            Action::UnblockReplay => self.prober.iter().for_each(|it| it.unblock_replay()),
             Action::KeepSlots(names) => self.reconcile_slots(names),
             Action::AdvanceSlots(slots) => self.advance_slots(slots),
             Action::KeepDeclared { keep, drop } => self.reconcile_declared_slots(keep, drop),

@@ -1,0 +1,72 @@
+//! What a member knows of its connections to the others. Reports show which sidecars hear each
+//! other. Test connections show which host is at fault: the kernel accepts them even under load.
+
+use std::time::Duration;
+
+use super::{Decision, Input};
+use crate::Level;
+use crate::report::Links;
+use crate::state::Phase;
+
+/// The time between two test connections to a port.
+pub const LINK_TEST_INTERVAL: Duration = Duration::from_millis(200);
+/// A test connection fails after this time plus [`super::Local::latency`]. TCP repeats a lost SYN
+/// only after a second, so this shows packet loss too.
+pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a failed test counts, from its start.
+pub(super) const FAILURE_MEMORY: Duration = Duration::from_secs(1);
+
+/// This member's links, without its own offer.
+pub(super) fn report(input: &Input<'_>) -> Option<Links> {
+    if input.state.level < Level::V0_6 {
+        return None;
+    }
+    let (me, mut links) = (&input.me.name, Links::default());
+    let mut relayed = None;
+    for name in input.state.members.keys().filter(|name| *name != me) {
+        let Some(report) = input.fresh(name) else {
+            links.silent.insert(name.clone());
+            continue;
+        };
+        if let Some(theirs) = &report.links {
+            links
+                .one_way
+                .extend(theirs.silent.contains(me).then(|| name.clone()));
+            relayed = relayed.max(theirs.offer.as_ref());
+        }
+    }
+    links.relayed = relayed.cloned();
+    let failures = input.local.failed_connections.iter();
+    let recent = failures.filter(|(_, at)| input.now < **at + FAILURE_MEMORY + input.local.latency);
+    links.failing = recent.map(|(port, _)| port.clone()).collect();
+    Some(links)
+}
+
+/// Asks for test connections while commits may be blocked, and wakes when the report changes.
+pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
+    let (state, me) = (input.state, &input.me.name);
+    if state.level < Level::V0_6 {
+        return;
+    }
+    for peer in input.peers.values() {
+        decision.wake(input.now, peer.at + state.settings.lease().lease() / 2);
+    }
+    for at in input.local.failed_connections.values() {
+        decision.wake(input.now, *at + FAILURE_MEMORY + input.local.latency);
+    }
+    let is_in_doubt = match &state.phase {
+        Phase::Primary(record) => {
+            record.node != *me
+                && input
+                    .fresh(&record.node)
+                    .is_none_or(|it| it.commit_stall().is_some())
+        }
+        Phase::Revoked(_) => state.source.is_none(),
+        Phase::Empty | Phase::Bootstrap { .. } => false,
+    };
+    if is_in_doubt && input.is_quorum(|it| it == me || input.fresh(it).is_some()) {
+        let names = state.data_members().map(|(name, _)| name);
+        decision.tests_links = names.filter(|name| *name != me).cloned().collect();
+        decision.wake(input.now, input.now + LINK_TEST_INTERVAL);
+    }
+}

@@ -1,0 +1,121 @@
+//! Offers to take over, and elections among members with bad links or a replay backlog (P22).
+
+use super::fixtures::{at, expired, name, report_of};
+use super::scene::{NOW, Scene};
+use super::synchronous::synchronous;
+use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
+use crate::settings::SyncMode;
+use crate::{Level, Lsn};
+
+fn cluster(mode: SyncMode) -> Scene {
+    let mut scene = synchronous(mode);
+    scene.state.level = Level::V0_6;
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene
+}
+
+fn n3(scene: &mut Scene) -> &mut MemberReport {
+    &mut scene.peers.get_mut(&name(3)).expect("heard").report
+}
+
+fn links_of_n3(scene: &mut Scene) -> &mut Links {
+    n3(scene).links.get_or_insert_default()
+}
+
+/// The offer of n1 after a change, while n2 is the primary.
+fn offer(mode: SyncMode, change: impl FnOnce(&mut Scene)) -> Option<OfferKind> {
+    let mut scene = cluster(mode);
+    scene.local.lineage_checked = true;
+    scene.receive(MemberReport {
+        reading: Some(ReadStatus::Current),
+        ..report_of(3)
+    });
+    change(&mut scene);
+    Some(scene.own_report().links?.offer?.kind)
+}
+
+#[test]
+fn the_primary_is_the_bad_end_only_if_two_members_fail_to_reach_it_but_not_each_other() {
+    let port = |id| (name(id), Port::Postgres);
+    for (own, others, expected) in [
+        (&[][..], &[][..], OfferKind::Ready),
+        (&[2], &[], OfferKind::Ready),
+        (&[2], &[2], OfferKind::Urgent),
+        (&[2], &[1, 2], OfferKind::Ready),
+    ] {
+        let offered = offer(SyncMode::Sync, |scene| {
+            let failed = own.iter().map(|id| (port(*id), NOW));
+            scene.local.failed_connections.extend(failed);
+            links_of_n3(scene).failing = others.iter().copied().map(port).collect();
+        });
+        assert_eq!(offered, Some(expected), "{own:?}, {others:?}");
+    }
+}
+
+#[test]
+fn a_replica_makes_no_offer_that_it_could_not_keep() {
+    let changes: [fn(&mut Scene); 5] = [
+        |scene| scene.peers.clear(),
+        |scene| links_of_n3(scene).silent = [name(1)].into(),
+        |scene| links_of_n3(scene).failing = [(name(1), Port::Postgres)].into(),
+        |scene| n3(scene).health.store_stalls = true,
+        |scene| {
+            scene
+                .state
+                .members
+                .get_mut(&name(1))
+                .expect("a member")
+                .priority = 0
+        },
+    ];
+    assert_eq!(offer(SyncMode::Strict, |_| {}), Some(OfferKind::Ready));
+    for (number, change) in changes.into_iter().enumerate() {
+        assert_eq!(offer(SyncMode::Strict, change), None, "change {number}");
+    }
+    let without_n3 = offer(SyncMode::Sync, |scene| n3(scene).reading = None);
+    assert_eq!(
+        without_n3,
+        Some(OfferKind::AfterShutdown),
+        "n3 may have more"
+    );
+}
+
+/// An election in which n1 and n3 have the same WAL, and n3 has the higher priority.
+fn election() -> Scene {
+    let mut scene = cluster(SyncMode::Sync);
+    scene.revoke(expired());
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    scene.receive(report_of(2));
+    scene
+        .state
+        .members
+        .get_mut(&name(3))
+        .expect("a member")
+        .priority = 200;
+    assert_eq!(scene.elected().expect("one is").0, name(3));
+    scene
+}
+
+#[test]
+fn a_member_that_reaches_no_quorum_is_elected_only_if_no_other_can_be() {
+    let mut scene = election();
+    links_of_n3(&mut scene).silent = [name(1), name(2)].into();
+    assert_eq!(scene.elected().expect("one is").0, name(1));
+    scene
+        .state
+        .members
+        .get_mut(&name(1))
+        .expect("a member")
+        .priority = 0;
+    assert_eq!(scene.elected().expect("one is").0, name(3));
+}
+
+#[test]
+fn a_member_with_a_large_replay_backlog_loses_a_tie() {
+    for (mib, expected) in [(31, 3), (32, 1)] {
+        let mut scene = election();
+        let report = n3(&mut scene);
+        (report.replayed, report.received) = (Some(Lsn::ZERO), Some(Lsn(mib << 20)));
+        assert_eq!(scene.elected().expect("one is").0, name(expected));
+    }
+}
