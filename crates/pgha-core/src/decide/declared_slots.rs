@@ -368,7 +368,20 @@ fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: 
         // A copy of a different slot than the primary's. A physical slot is just the placeholder
         // for a logical one.
         Some(Some(declared)) if slot.logical && !is_copy(slot, primary, declared) => true,
-        Some(Some(DeclaredSlot::Physical | DeclaredSlot::Synchronous)) => false,
+        // Its `xmin` would reach the primary through `hot_standby_feedback`, and stop vacuum there. A new
+        // copy retains only recent WAL, so the reader must not be far behind.
+        Some(Some(DeclaredSlot::Physical | DeclaredSlot::Synchronous)) => {
+            let original = primary.declared.iter().find(|it| it.name == slot.name);
+            input
+                .local
+                .probe
+                .as_ref()
+                .zip(original.and_then(|it| it.restart_lsn))
+                .is_some_and(|(probe, needed)| {
+                    probe.idle_xmin_slots.contains(&slot.name)
+                        && needed.bytes_behind(probe.replayed) <= SLOT_LAG_MAX
+                })
+        }
         Some(Some(DeclaredSlot::Logical { .. })) => !copies,
         Some(None) => true,
         None => slot.failover,

@@ -12,6 +12,8 @@ use crate::{Lsn, Member, MemberName};
 /// answers again.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A replica relies on the `xmin` of its slot for less than this after it has lost contact.
+const XMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many bytes an unused slot may lag behind its member. Advancing it costs a query.
 const SLOT_LAG_MAX: u64 = 16 << 20;
 
@@ -55,6 +57,7 @@ fn reconcile_slots(
         .filter(|(name, _)| **name != record.node)
         .map(|(name, _)| (name, slot_name(record.timeline, name)))
         .filter(|(name, slot)| should_keep(input, name, find(slot).is_some()))
+        .filter(|(name, slot)| !holds_stale_xmin(input, probe, name, slot))
         .filter(|(name, slot)| {
             !find(slot).is_some_and(|slot| exceeds_wal_limit(input, probe, name, slot))
         })
@@ -99,6 +102,28 @@ fn advance(input: &Input<'_>, record: &PrimaryRecord, probe: &Probe, decision: &
     if !behind.is_empty() {
         decision.act(Action::AdvanceSlots(behind));
     }
+}
+
+/// Whether a slot that is only advanced holds back vacuum. Advancing leaves `xmin` as it is, so the
+/// slot has to be created again. That releases its WAL, so its member must not be far behind.
+fn holds_stale_xmin(input: &Input<'_>, probe: &Probe, member: &MemberName, slot: &String) -> bool {
+    let streams_elsewhere = |report: &MemberReport| {
+        report
+            .upstream
+            .as_ref()
+            .is_some_and(|it| *it != input.me.name)
+            && report.timeline == Some(probe.timeline)
+            && report
+                .received
+                .is_some_and(|it| it.bytes_behind(probe.received) <= SLOT_LAG_MAX)
+    };
+    let last_seen = input
+        .peers
+        .get(member)
+        .map_or(input.since.phase, |it| it.at);
+    let is_given_up = !input.state.settings.use_slots && input.now >= last_seen + XMIN_TIMEOUT;
+    probe.idle_xmin_slots.contains(slot)
+        && (is_given_up || input.live_report(member).is_some_and(streams_elsewhere))
 }
 
 /// With `use_slots` off: the slots that keep WAL for members which do not stream.

@@ -90,3 +90,24 @@ fn without_use_slots_a_member_that_is_away_keeps_no_wal() {
     assert_eq!(moved(&scene), Some(vec![(away, Lsn(1 << 30))]));
     assert_eq!(kept(&scene), None);
 }
+
+/// The slot is created again by the next decision.
+#[test]
+fn a_slot_that_is_only_advanced_is_dropped_for_its_xmin() {
+    for (upstream, received, expected) in [
+        (1, 1 << 30, Some(vec![1])),
+        (2, 1 << 30, None),
+        (1, 0, None),
+    ] {
+        let mut scene = scene(Duration::ZERO, &[1, 3]);
+        let probe = scene.local.probe.as_mut().expect("it answers");
+        probe.received = Lsn(1 << 30);
+        probe.idle_xmin_slots = vec![slot_name(TimelineId(1), &name(3))];
+        scene.receive(MemberReport {
+            upstream: Some(name(upstream)),
+            received: Some(Lsn(received)),
+            ..report_of(3)
+        });
+        assert_eq!(kept(&scene), expected, "from n{upstream}, at {received}");
+    }
+}
