@@ -20,7 +20,7 @@ pub use placement::balanced_count;
 /// More voters make every entry slower and nothing safer.
 pub const VOTERS_MAX: usize = 7;
 /// A voter that has been silent this long loses its vote. This is longer than a host takes to boot.
-pub const VOTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const VOTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A member that has not answered for this long counts as unreachable.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +45,8 @@ pub struct Presence {
     pub ready: bool,
     /// The member has been unreachable for long enough that its vote may be reassigned.
     pub gone: bool,
-    /// For how long it has answered without interruption. `None` if it does not answer.
+    /// For how long it has answered without interruption. `None` if it does not answer, or if its Raft
+    /// store hangs.
     pub answers_for: Option<Duration>,
 }
 
@@ -121,6 +122,27 @@ pub fn next_change(
     next.or_else(|| steps.first())
         .cloned()
         .or_else(|| plan_removal(state, group))
+}
+
+/// After how long a silent voter counts as [`Presence::gone`]. Sites can leave a cluster with few
+/// voters, so a spare member takes the vote sooner: if it is in the same site, which changes no
+/// site's share, or if the cluster would have more voters without sites.
+pub fn absence_timeout(
+    state: &ClusterState,
+    voters: &BTreeSet<RaftId>,
+    id: RaftId,
+    answers: impl Fn(&MemberName) -> bool,
+) -> Duration {
+    let voter = state.members.values().find(|it| it.raft_id == id);
+    let is_lopsided = voters.len() + 2 <= state.members.len().min(VOTERS_MAX);
+    let is_spare = |(name, it): (_, &Member)| {
+        let is_near = voter.is_some_and(|voter| voter.tags.site == it.tags.site);
+        !voters.contains(&it.raft_id) && (is_near || is_lopsided) && answers(name)
+    };
+    match state.is_site_aware() && state.members.iter().any(is_spare) {
+        true => UNREACHABLE_TIMEOUT,
+        false => VOTER_ABSENCE_TIMEOUT,
+    }
 }
 
 /// Whether any reachable learner is still due to become a voter.

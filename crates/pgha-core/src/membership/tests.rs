@@ -387,3 +387,18 @@ fn votes_stay_during_a_rollout_and_while_the_primary_is_unreachable() {
     cut.gone = vec![2];
     assert_eq!(cut.next(None), None);
 }
+
+#[test]
+fn a_spare_member_soon_takes_the_vote_where_sites_leave_few_voters() {
+    for (sites, voters, lost, seconds) in [
+        ("aabc", [1, 3, 4], 1, 10),
+        ("aabc", [1, 3, 4], 4, 60),
+        ("aaabc", [1, 4, 5], 5, 10),
+        ("aaaa", [1, 2, 3], 1, 60),
+    ] {
+        let (state, voters) = (with_sites(sites, 3).state, voters.map(RaftId).into());
+        let timeout = |answers| absence_timeout(&state, &voters, RaftId(lost), |_| answers);
+        assert_eq!(timeout(true).as_secs(), seconds, "{sites} without {lost}");
+        assert_eq!(timeout(false), VOTER_ABSENCE_TIMEOUT);
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::membership::{
-    Group, MembershipStep, Presence, VOTER_ABSENCE_TIMEOUT, expired_member_removal, next_change,
+    Group, MembershipStep, Presence, absence_timeout, expired_member_removal, next_change,
 };
 use pgha_core::operation::{Change, Operation};
 use pgha_core::{ClusterState, Command, MemberName, Mono, RaftId};
@@ -141,12 +141,14 @@ impl Reconciler {
             self.ready.insert(*id, supports || !in_grace_period);
         }
         let leader = role.leader.as_ref()?.raft_id;
+        let answers = |name: &MemberName| received.get(name).is_some_and(|it| it.is_alive(now));
         let presence = |id: RaftId| {
             let peer = received.values().find(|it| it.report.raft_id == id);
             let last_seen = peer.map_or(leader_since, |it| it.at.max(leader_since));
             Presence {
                 ready: self.ready.get(&id).copied().unwrap_or_default(),
-                gone: id != leader && now.since(last_seen) > VOTER_ABSENCE_TIMEOUT,
+                gone: id != leader
+                    && now.since(last_seen) > absence_timeout(state, &role.voters, id, answers),
                 answers_for: match id == leader {
                     true => Some(Duration::MAX),
                     false => peer.and_then(|it| it.answers_for(now)),

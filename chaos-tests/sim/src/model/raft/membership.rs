@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgha_core::lease::Quorums;
-use pgha_core::membership::{Group, MembershipStep, Presence, VOTER_ABSENCE_TIMEOUT, next_change};
+use pgha_core::membership::{Group, MembershipStep, Presence, absence_timeout, next_change};
 use pgha_core::{MemberName, RaftId};
 
 use super::Entry;
+use crate::faults::profile::Mode;
 use crate::model::World;
 use crate::model::links::Port;
 use crate::model::observation::Observation;
@@ -271,7 +272,7 @@ impl World {
                 answers_for: (answers && own).then_some(Duration::MAX),
             };
             // Random runs are too short for the real timeouts.
-            if self.transcript.is_some()
+            if (self.transcript.is_some() || self.profile.mode != Mode::Safety)
                 && let Some(peer) = self.nodes[leader]
                     .sidecar
                     .as_ref()?
@@ -279,7 +280,11 @@ impl World {
                     .get(&self.nodes[*node].name)
             {
                 let now = self.nodes[leader].now(self.now);
-                presence.gone = now.since(peer.at) > VOTER_ABSENCE_TIMEOUT;
+                let n = &self.nodes[leader];
+                let peers = &n.sidecar.as_ref()?.peers;
+                let answers = |name: &_| peers.get(name).is_some_and(|it| it.is_alive(now));
+                presence.gone = now.since(peer.at)
+                    > absence_timeout(&n.disk.state, current.sets.first()?, *id, answers);
                 presence.answers_for = peer.answers_for(now);
             }
             seen.insert(*id, presence);
