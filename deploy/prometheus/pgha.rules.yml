@@ -11,6 +11,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No member is accepting writes
+      - alert: PghaCommitsBlocked
+        expr: max by (cluster) (pgha_commits_blocked) == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: The primary cannot complete commits
       - alert: PghaNoQuorum
         expr: max by (cluster) (pgha_quorum) == 0
         for: 15s

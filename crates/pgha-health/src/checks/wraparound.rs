@@ -8,6 +8,7 @@ use pgha_core::Settings;
 use pgha_core::decide::is_member_slot;
 use pgha_core::report::Finding;
 use pgha_core::settings::HolderKind;
+use pgha_node::findings::WRAPAROUND_STOP;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 
@@ -24,6 +25,8 @@ const WARNING_DURATION: Duration = Duration::from_secs(24 * 3600);
 const PROBLEM_XID_AGE: u64 = 200_000_000;
 /// Half of the usable transaction IDs.
 const UNFROZEN_MAX: u64 = 1_000_000_000;
+/// At this age PostgreSQL refuses writes. Version 13 allows 2 million more.
+const STOP_XID_AGE: u64 = i32::MAX as u64 - 3_000_000;
 const REPORTED_MAX: usize = 3;
 
 pub(super) async fn check(
@@ -45,10 +48,10 @@ pub(super) async fn check(
     let oldest = holders.first().map_or(0, |holder| holder.age);
     monitor.checks.vacuum_held.store(oldest, Relaxed);
     holders.retain(|holder| should_report(holder, settings));
-    let mut unfrozen = None;
-    if !snapshot.in_recovery && oldest < PROBLEM_XID_AGE {
-        unfrozen = wraparound_finding(session).await?;
-    }
+    let unfrozen = match snapshot.in_recovery {
+        true => None,
+        false => wraparound_finding(session).await?,
+    };
     report(monitor, &holders, unfrozen);
     Ok(())
 }
@@ -88,8 +91,9 @@ async fn terminate(
 pub(super) fn report(
     monitor: &HealthMonitor,
     holders: &[HorizonHolder],
-    unfrozen: Option<Finding>,
+    unfrozen: Option<(u64, Finding)>,
 ) {
+    let (age, unfrozen) = unfrozen.unzip();
     let held = holders.first().map(|_| Finding {
         text: format!(
             "vacuum is held back by {}",
@@ -101,11 +105,20 @@ pub(super) fn report(
         Some(oldest) if oldest.age >= PROBLEM_XID_AGE => (held, None),
         _ => (unfrozen, held),
     };
+    let stop = problem
+        .as_ref()
+        .filter(|_| age >= Some(STOP_XID_AGE))
+        .map(|it| Finding {
+            text: "PostgreSQL assigns no more transaction IDs, to avoid a wraparound".to_owned(),
+            hint: it.hint.clone(),
+        });
+    monitor.node.findings.set(WRAPAROUND_STOP, stop);
     monitor.node.findings.set(NAME, problem);
     monitor.node.findings.warn(NAME, warning);
 }
 
-async fn wraparound_finding(session: &Session) -> Result<Option<Finding>, SessionError> {
+/// The age of the oldest unfrozen rows with a description, if it is dangerous.
+async fn wraparound_finding(session: &Session) -> Result<Option<(u64, Finding)>, SessionError> {
     let OldestUnfrozen { database, age } =
         sql::horizon::oldest_unfrozen(session, STATEMENT_TIMEOUT).await?;
     if age < UNFROZEN_MAX {
@@ -129,7 +142,7 @@ async fn wraparound_finding(session: &Session) -> Result<Option<Finding>, Sessio
          transactions old; writes stop at 2,100 million",
         rounded(age)
     );
-    Ok(Some(Finding { text, hint }))
+    Ok(Some((age, Finding { text, hint })))
 }
 
 fn describe(holder: &HorizonHolder) -> String {

@@ -6,6 +6,7 @@ use pgha_core::report::{Finding, MemberReport, MemberState, Role};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_node::context::Joined;
+use pgha_node::findings::{COMMITS_BLOCKED, WRAPAROUND_STOP};
 use pgha_node::peers::LatestReports;
 use pgha_node::status;
 use pgha_proto::v1;
@@ -58,15 +59,26 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         )
     };
     let primary = latest.primary(&view).and_then(|name| latest.report(&name));
-    let hung = primary.filter(|report| report.reason == Some(Reason::Hung));
-    let hung = hung.map(|report| {
-        let detail = report.detail.as_deref().unwrap_or("PostgreSQL is not responding");
-        let text = format!("{} cannot accept writes: {detail}", report.name);
-        let hint =
-            "repair the primary's host; pgha fails over once a replica is known to be healthy and to have the data";
-        (CheckStatus::Problem, text, hint)
+    let obstacle = primary.and_then(|it| Some((&it.name, status::write_obstacle(it)?)));
+    let blocked = obstacle.as_ref().map(|(name, it)| {
+        (
+            CheckStatus::Problem,
+            format!("{name} cannot accept writes: {}", it.text),
+            it.hint.as_str(),
+        )
     });
-    let absent = (!has_primary).then(absent).or(hung);
+    let doubt = primary.and_then(|it| {
+        Some((
+            CheckStatus::Warning,
+            format!(
+                "{} may not be completing commits: {}",
+                it.name,
+                it.write_doubt()?
+            ),
+            "run `pgha-ctl doctor` again; pgha acts if this lasts",
+        ))
+    });
+    let absent = (!has_primary).then(absent).or(blocked).or(doubt);
     let good = match &state.source {
         Some(source) => format!("this cluster is a read-only standby of {}", source.name()),
         None => "one primary is accepting writes".to_owned(),
@@ -104,7 +116,8 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         let text = "commits exist on one host only, because the cluster has one data member";
         findings.add(CheckStatus::Ok, "commits", text, "");
     } else {
-        check_commit_durability(&sync, bypassed.as_ref(), findings);
+        let opted_out = primary.and_then(|it| it.standbys.as_ref()?.opted_out.as_deref());
+        check_commit_durability(&sync, bypassed.as_ref(), opted_out, findings);
     }
     if bypassed.is_none() {
         check_wal_receiver(state, findings);
@@ -142,6 +155,7 @@ fn check_drill(joined: &Joined, findings: &mut Findings) {
 fn check_commit_durability(
     sync: &v1::SyncStatus,
     bypassed: Option<&Finding>,
+    opted_out: Option<&str>,
     findings: &mut Findings,
 ) {
     let mode = &sync.mode;
@@ -162,7 +176,14 @@ fn check_commit_durability(
             "a failover may lose the most recent commits; set `sync.mode` for synchronous replication"
         }
     };
-    findings.check("commits", Some(good), lost);
+    let exception = opted_out.filter(|_| sync.keeps_commits).map(|it| {
+        format!(", except those of {it}, whose default synchronous_commit waits for no standby")
+    });
+    findings.check(
+        "commits",
+        Some(&format!("{good}{}", exception.unwrap_or_default())),
+        lost,
+    );
     let unconfirmed = (sync.unconfirmed > 0).then(|| {
         let count = sync.unconfirmed;
         let text = format!("the wait for synchronous replication was cancelled for {count} commits");
@@ -406,7 +427,11 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
         let detail = report.detail.as_ref().map(|detail| format!(" ({detail})"));
         findings.add(level, &check, &(what + &detail.unwrap_or_default()), &hint);
     }
-    for (name, finding) in &report.findings {
+    // The check of the primary has reported these.
+    let is_reported = |name: &str| {
+        report.gate_open.is_some() && [COMMITS_BLOCKED, WRAPAROUND_STOP].contains(&name)
+    };
+    for (name, finding) in report.findings.iter().filter(|it| !is_reported(it.0)) {
         let check = format!("{name} on {}", report.name);
         findings.add(CheckStatus::Problem, &check, &finding.text, &finding.hint);
     }
