@@ -219,6 +219,22 @@ fn the_loss_of_each_site_goes_as_predicted() {
 }
 
 #[test]
+fn a_role_with_asynchronous_commits_makes_the_failover_lossy() {
+    let mut sites = Sites::form(0, "aabb", SETTINGS[0]);
+    sites.run(45);
+    let world = &sites.simulation.world;
+    let primary = world
+        .index_of(&world.truth.primary().expect("elected").node)
+        .expect("a member");
+    let site = sites.of_node[primary];
+    assert_eq!(sites.predict(site), SiteLoss::Failover);
+    let sidecar = sites.simulation.world.nodes[primary].sidecar.as_mut();
+    let standbys = sidecar.and_then(|it| it.last_report.as_mut()?.0.standbys.as_mut());
+    standbys.expect("reported").opted_out = Some("role app".to_owned());
+    assert_eq!(sites.predict(site), SiteLoss::LossyFailover);
+}
+
+#[test]
 fn a_broken_link_between_the_data_sites_changes_neither_primary_nor_voters() {
     for (seed, leader_site) in (0..9).zip("aaabbbccc".chars()) {
         println!("seed {seed}");
@@ -256,6 +272,7 @@ fn a_broken_link_between_the_data_sites_changes_neither_primary_nor_voters() {
             sites.run(seconds);
             assert!(sites.is_writable());
         }
+        assert_eq!(sites.predict('c'), SiteLoss::NoQuorum);
         let world = &mut sites.simulation.world;
         world.cut.iter_mut().for_each(|row| row.fill(false));
         sites.run(20);

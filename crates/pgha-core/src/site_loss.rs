@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::report::MemberState;
+use crate::report::{MemberReport, MemberState};
 use crate::settings::{SyncMode, waits_for_replicas};
 use crate::steps::View;
 use crate::{ClusterState, MemberName, RaftId};
@@ -28,21 +28,51 @@ pub enum SiteLoss {
     Unaffected,
 }
 
-/// Predicts the loss of `site`, on top of the members that are unreachable already.
+/// Predicts the loss of `site`, on top of the members and links that have failed already.
 pub fn predict(view: &View<'_>, voters: &BTreeSet<RaftId>, site: &str) -> SiteLoss {
     let state = view.state;
+    let left = view
+        .reports
+        .iter()
+        .filter(|it| state.site_of(&it.name) != Some(site));
+    let each = left.map(|it| predict_around(view, voters, site, it));
+    each.max().unwrap_or(SiteLoss::NoQuorum)
+}
+
+/// The prediction for `center` and the members that it is in contact with.
+fn predict_around(
+    view: &View<'_>,
+    voters: &BTreeSet<RaftId>,
+    site: &str,
+    center: &MemberReport,
+) -> SiteLoss {
+    let state = view.state;
+    let is_linked = |it: &MemberReport| {
+        center
+            .links
+            .as_ref()
+            .is_none_or(|links| links.is_mutual(&it.name))
+    };
     if !state.has_quorum_without(site, voters, |id| {
-        view.reports.iter().any(|it| it.raft_id == id)
+        view.reports
+            .iter()
+            .any(|it| it.raft_id == id && is_linked(it))
     }) {
         return SiteLoss::NoQuorum;
     }
     let survivor = |name: &MemberName| {
-        view.report(name)
-            .filter(|it| it.state == MemberState::Streaming && state.site_of(name) != Some(site))
+        view.report(name).filter(|it| {
+            it.state == MemberState::Streaming && state.site_of(name) != Some(site) && is_linked(it)
+        })
     };
     let survives = |name: &MemberName| survivor(name).is_some();
     let primary = match view.primary() {
-        Some(primary) if state.site_of(primary) == Some(site) => primary,
+        Some(primary)
+            if state.site_of(primary) == Some(site)
+                || view.report(primary).is_some_and(|it| !is_linked(it)) =>
+        {
+            primary
+        }
         Some(primary) if blocks_commits(state, primary, survives) => {
             return SiteLoss::CommitsBlocked;
         }
@@ -72,6 +102,7 @@ pub fn predict(view: &View<'_>, voters: &BTreeSet<RaftId>, site: &str) -> SiteLo
         }
     };
     let commit = report.and_then(|it| it.standbys.as_ref()?.synchronous_commit.as_deref());
+    let opted_out = report.and_then(|it| it.standbys.as_ref()?.opted_out.as_ref());
     if candidates.is_empty() {
         SiteLoss::NoCandidate
     } else if state.paused {
@@ -83,7 +114,10 @@ pub fn predict(view: &View<'_>, voters: &BTreeSet<RaftId>, site: &str) -> SiteLo
         .any(|it| blocks_commits(state, &it.name, survives))
     {
         SiteLoss::CommitsBlocked
-    } else if state.guaranteed_sets().is_some() && commit.is_none_or(waits_for_replicas) {
+    } else if state.guaranteed_sets().is_some()
+        && commit.is_none_or(waits_for_replicas)
+        && opted_out.is_none()
+    {
         SiteLoss::Failover
     } else {
         SiteLoss::LossyFailover

@@ -94,6 +94,15 @@ fn hint(view: &View<'_>, loss: SiteLoss) -> Option<&'static str> {
         SiteLoss::NoQuorum if view.reports.len() < state.members.len() => {
             "start the unreachable members, or repair the network"
         }
+        SiteLoss::NoQuorum
+            if view
+                .reports
+                .iter()
+                .filter_map(|it| it.links.as_ref())
+                .any(|it| !it.silent.is_empty()) =>
+        {
+            "repair the links between the other sites"
+        }
         SiteLoss::NoQuorum => {
             "wait: pgha moves the votes once the members have been stable for a minute"
         }
