@@ -61,6 +61,12 @@ pub struct Facts {
     /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this
     /// is how long it has lasted so far. One write to the store takes two fsyncs.
     pub fsync_us: Option<u64>,
+    /// The shortest of the latest test flushes on PostgreSQL's disks, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_fsync_us: Option<u64>,
+    /// A primary: the shortest time in which each standby has confirmed WAL lately, in microseconds.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub commit_wait_us: BTreeMap<String, u64>,
     /// Its running PostgreSQL was verified to have pgha's `LD_PRELOAD` library loaded and active.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_preloaded: bool,

@@ -4,6 +4,7 @@ pub mod examine;
 mod hiccups;
 mod invariants;
 mod links;
+mod outliers;
 mod reports;
 mod sites;
 mod takeover;
@@ -23,6 +24,7 @@ use pgha_proto::v1;
 
 use crate::HealthMonitor;
 use links::Links;
+use outliers::PacketLoss;
 use takeover::Takeover;
 
 /// A problem has to persist for this long. While Raft leadership moves, no member has a quorum for
@@ -33,8 +35,12 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
 /// unresponsive.
 pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
-    let (takeover, links) = tokio::join!(Takeover::probe(monitor), probe_links(monitor, None));
-    let reply = run_checks(monitor, &takeover, &links);
+    let (takeover, links, loss) = tokio::join!(
+        Takeover::probe(monitor),
+        probe_links(monitor, None),
+        PacketLoss::probe(monitor.node.joined())
+    );
+    let reply = run_checks(monitor, &takeover, &links, &loss);
     if reply
         .findings
         .iter()
@@ -45,7 +51,7 @@ pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
     tokio::time::sleep(RECHECK_DELAY).await;
     // The takeover checks are not repeated: they are slow, and still valid after a second.
     let links = probe_links(monitor, Some(&links)).await;
-    run_checks(monitor, &takeover, &links)
+    run_checks(monitor, &takeover, &links, &loss)
 }
 
 /// Adds findings from the members' reports. If slow disks prevent a quorum, replaces the misleading
@@ -83,7 +89,12 @@ pub async fn takeover_obstacles(monitor: &Arc<HealthMonitor>) -> BTreeMap<String
     findings.problems()
 }
 
-fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::DoctorReply {
+fn run_checks(
+    monitor: &HealthMonitor,
+    takeover: &Takeover,
+    links: &Links,
+    loss: &PacketLoss,
+) -> v1::DoctorReply {
     let mut findings = Findings::default();
     match monitor.node.joined() {
         None => {
@@ -97,6 +108,7 @@ fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1
             links.check(&mut findings);
             sites::check(joined, &mut findings);
             timing::check(joined, &mut findings);
+            outliers::check(joined, loss, &mut findings);
             takeover.check(monitor, &mut findings);
             check_access(&monitor.node.access, &mut findings);
             check_preload(monitor, joined, &mut findings);

@@ -13,6 +13,7 @@ mod routes;
 mod session_status;
 #[cfg(test)]
 mod tests;
+mod times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -109,7 +109,7 @@ impl Agent {
         self.context.node.findings.set(REPLAY_PAUSED, paused);
         let catching_up = self.track_backlog(report.as_ref(), &view.state, peers);
         let facts = self.publish.borrow().facts.clone();
-        let facts = self.joined.with_measurements(facts);
+        let facts = self.times.add_to(self.joined.with_measurements(facts));
         let mut pending = self.restart_pending.clone();
         pending.extend(self.binaries.pending.clone());
         let report = report.map(|report| MemberReport {

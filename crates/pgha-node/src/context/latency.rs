@@ -31,7 +31,7 @@ impl Joined {
 }
 
 /// The value to report, in microseconds and with two significant digits.
-fn stabilize(before: Option<u64>, now: Duration) -> u64 {
+pub(crate) fn stabilize(before: Option<u64>, now: Duration) -> u64 {
     let now = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
     let is_close = |before: &u64| {
         let far_lower = now.saturating_mul(2).saturating_add(NOISE_US / 10) < *before;

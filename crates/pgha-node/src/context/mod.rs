@@ -27,6 +27,7 @@ use crate::postgres::LocalPostgres;
 use crate::store_rollback::RollbackDetector;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
+pub(crate) use latency::stabilize;
 pub use node::Node;
 
 /// Timeout for a Raft proposal, and for confirming a quorum.

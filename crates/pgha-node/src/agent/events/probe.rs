@@ -38,6 +38,7 @@ impl Agent {
                 self.refusal = None;
                 probe.restart_pending = self.restart_pending.keys().cloned().collect();
                 self.filter_senders(&mut probe);
+                self.times.record_probe(&probe);
                 self.local.record_probe(*probe);
             }
             ProbeReport::Refusal(text) => {
@@ -100,6 +101,8 @@ impl Agent {
             .disks
             .as_ref()
             .map(|disks| disks.poll(self.is_postgres_running()));
+        self.times
+            .record_flush(io.as_ref().and_then(|it| it.flushed_in));
         let suspended = self.context.holder.suspended.load(Ordering::Acquire);
         let health = &mut self.local.health;
         health.tick(clock::now(), suspended, &io.unwrap_or_default());
