@@ -60,6 +60,8 @@ pub enum Hiccup {
     Latency(Option<usize>, Duration),
     /// This percentage of all frames is lost.
     PacketLoss(u8),
+    /// Some links fail.
+    Links(Cut),
 }
 
 /// A hiccup in progress. Drop it before the cluster, whose processes cannot exit while their disk
@@ -80,7 +82,11 @@ impl Hiccup {
             Self::Pause => Freezer::unavailable_reason(),
             Self::HungDisk(_) => LoopDisk::unavailable_reason(),
             Self::SlowFsync(_) => tracer::unavailable_reason(),
-            Self::Blip | Self::Isolated(_) | Self::Latency(..) | Self::PacketLoss(_) => None,
+            Self::Blip
+            | Self::Isolated(_)
+            | Self::Latency(..)
+            | Self::PacketLoss(_)
+            | Self::Links(_) => None,
         }
     }
 
@@ -89,6 +95,7 @@ impl Hiccup {
         let mut active = ActiveHiccup::default();
         match self {
             Self::Blip => active.cut = Some(Cut::Everything),
+            Self::Links(cut) => active.cut = Some(cut),
             Self::Isolated(host) => active.cut = Some(Cut::Isolated(host)),
             Self::PacketLoss(percent) => active.cut = Some(Cut::Lossy(percent)),
             Self::Latency(host, round_trip) => {
@@ -149,6 +156,7 @@ impl fmt::Display for Hiccup {
                 let ms = round_trip.as_millis();
                 write!(f, "round trips of {ms} ms on {}", on(host))
             }
+            Self::Links(cut) => write!(f, "{cut:?}"),
             Self::PacketLoss(percent) => write!(f, "{percent} % packet loss"),
         }
     }

@@ -43,6 +43,7 @@ mod parameters;
 mod patroni_tools;
 mod pooler;
 mod ports;
+mod progress;
 mod proxy;
 mod quorum_recover;
 mod readiness;

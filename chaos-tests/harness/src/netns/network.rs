@@ -229,6 +229,14 @@ pub enum Cut {
     Replication(usize, usize),
     /// Connections to that port, whether of the host or by the host, both ways; all else passes.
     Port(usize, u16),
+    /// Connections from other members to the host, as with a firewall. Its own connections pass.
+    Incoming(usize),
+    /// Connections from the host to other members. Theirs to the host pass.
+    Outgoing(usize),
+    /// Connections from other members to this port of the host.
+    ClosedPort(usize, u16),
+    /// This percentage (1 to 99) of the frames between the host and other members, at random.
+    LossyLink(usize, u8),
     /// This percentage (1 to 99) of the frames from and to the host, at random.
     Loss(usize, u8),
     /// That percentage of all frames, at random.
@@ -271,7 +279,20 @@ impl Cut {
         let of_host = |host| {
             Direction::both(host).map(|direction| format!("{members} {}", direction.matcher()))
         };
+        // Linux takes the ports of outgoing connections from 32768 upward.
+        let to_port = |direction: Direction, ports: &str| {
+            vec![format!(
+                "{members} {} ip protocol tcp tcp dport {ports}",
+                direction.matcher()
+            )]
+        };
         match self {
+            Self::Incoming(host) => to_port(Direction::Received(host), "< 32768"),
+            Self::Outgoing(host) => to_port(Direction::Sent(host), "< 32768"),
+            Self::ClosedPort(host, port) => to_port(Direction::Received(host), &port.to_string()),
+            Self::LossyLink(host, percent) => of_host(host)
+                .map(|rule| format!("{rule} numgen random mod 100 < {percent}"))
+                .to_vec(),
             Self::Everything => vec![String::new()],
             Self::Lossy(percent) => vec![format!("numgen random mod 100 < {percent}")],
             Self::Isolated(host) => of_host(host).to_vec(),

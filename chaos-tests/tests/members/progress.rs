@@ -1,0 +1,190 @@
+//! Commits resume although a fault lasts, and pgha reports it while they cannot (P22).
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
+use pgha_harness::account::Account;
+use pgha_harness::member::Component;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::scratch::Scratch;
+use pgha_harness::sql::Session;
+use pgha_harness::{Cluster, ClusterOptions, http, process, wait};
+
+use crate::helpers::{
+    TIMEOUT, kill_primary, metric_of, path_string, primary_first, set, start_load,
+    stop_and_check_load, until_prints, until_value,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_behind_a_firewall_is_replaced() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_primary_behind_a_firewall_is_replaced") {
+        return Ok(());
+    }
+    let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
+    let network = cluster.network.as_ref().context("no namespaces")?;
+    cluster.wait_standbys(2).await?;
+    let load = start_load(cluster.read_write_except(&[])?, 30).await?;
+    let primary = cluster.primary().await?;
+
+    network.cut(Cut::Incoming(cluster.index(&primary)?))?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    until_prints(&cluster.ctl(), &["history"], &["commits were blocked"]).await?;
+
+    network.heal()?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_replicas_take_over_after_a_shutdown_of_all_hosts() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    cluster.wait_standbys(2).await?;
+    let load = start_load(cluster.read_write_except(&[])?, 30).await?;
+    let [primary, one, other] = primary_first(&cluster).await?;
+    for name in [&one, &other, &primary] {
+        process::signal(cluster.member(name)?.sidecar_pid()?, Signal::SIGTERM);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for member in &mut cluster.members {
+        member.wait_for_exit(TIMEOUT).await?;
+    }
+    for name in [&one, &other] {
+        cluster.member_mut(name)?.start()?;
+    }
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    cluster.restart_stopped()?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_commits_are_reported_everywhere_with_a_hint_that_works() -> anyhow::Result<()> {
+    const BLOCKED: &str = "commits are blocked: sync.mode is strict";
+    let account = Account::detect()?;
+    let files = Scratch::new(&account)?;
+    let [script, targets, sent] = ["script", "notify.yml", "sent"].map(|it| files.path().join(it));
+    let text = format!("#!/bin/sh\ncat >> '{}'\n", sent.display());
+    account.write_file(&script, text.as_bytes(), 0o700)?;
+    let text = format!("- script: '{}'\n", script.display());
+    account.write_file(&targets, text.as_bytes(), 0o600)?;
+    let options = ClusterOptions::new(2)
+        .initial("sync.mode", "strict")
+        .flag("--notify-file", &path_string(&targets))
+        // pgha would restart the frozen standby.
+        .flag("--primary-hang-ms", "300000");
+    let cluster = Cluster::start_with(options).await?;
+    cluster.wait_standbys(1).await?;
+    let [primary, standby] = primary_first(&cluster).await?;
+    let ctl = cluster.ctl();
+    let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
+    let metric = || metric_of(&cluster, &primary, "pgha_commits_blocked");
+    ensure!(metric().await? == 0);
+
+    cluster.member(&standby)?.freeze(Component::Postgres)?;
+
+    let commit = session.client().batch_execute("CREATE TABLE waited ()");
+    let operator = async {
+        until_prints(&ctl, &["status"], &[BLOCKED, "sync.mode=sync"]).await?;
+        for (command, code) in [("doctor", 1), ("check", 2)] {
+            let output = ctl.run(&[command]).await?;
+            let is_named = output
+                .stdout
+                .contains(&format!("cannot accept writes: {BLOCKED}"));
+            ensure!(is_named && output.code == code, "{output:?}");
+        }
+        let web_ui = http::get(cluster.member(&primary)?.addresses.http, "/ui/data").await?;
+        ensure!(web_ui.body.contains(BLOCKED), "{}", web_ui.body);
+        ensure!(metric().await? == 1);
+        let is_sent = || std::fs::read_to_string(&sent).is_ok_and(|it| it.contains(BLOCKED));
+        wait::until_true("a notification", TIMEOUT, is_sent).await?;
+        set(&cluster, &["sync.mode=sync"]).await
+    };
+    tokio::try_join!(operator, async {
+        Ok(tokio::time::timeout(TIMEOUT * 2, commit).await??)
+    })?;
+    wait::until("the end of the problem", TIMEOUT, || async {
+        ensure!(metric().await? == 0);
+        Ok(())
+    })
+    .await?;
+    cluster.finish();
+    Ok(())
+}
+
+/// Opens a transaction on `replica` that blocks its WAL replay.
+async fn block_replay(cluster: &Cluster, replica: &str) -> anyhow::Result<Session> {
+    let (primary, server) = (cluster.read_write(replica)?, cluster.direct(replica)?);
+    primary.run("CREATE TABLE IF NOT EXISTS report ()").await?;
+    until_value(&server, "SELECT count(*) FROM report", &0_i64).await?;
+    let reader = server.connect(TIMEOUT).await?;
+    reader.run("BEGIN; TABLE report").await?;
+    primary.run("TRUNCATE report").await?;
+    let blocked = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    until_value(&server, blocked, &1_i64).await?;
+    Ok(reader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_query_on_a_standby_blocks_commits_for_long() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(3)
+        .initial("sync.count", 2)
+        .initial("postgres.parameters.max_standby_streaming_delay", -1);
+    let mut cluster = Cluster::start_with(options).await?;
+    cluster.wait_standbys(2).await?;
+    let [primary, _, busy] = primary_first(&cluster).await?;
+    let ctl = cluster.ctl();
+    ctl.run_ok(&["member", "set", &busy, "priority=0"]).await?;
+    let reader = block_replay(&cluster, &busy).await?;
+
+    // The commit can do without this standby, so the query continues.
+    let applied = "SET synchronous_commit = remote_apply; CREATE TABLE applied ()";
+    cluster.read_write(&primary)?.run(applied).await?;
+    reader.run("SELECT").await?;
+
+    // The next primary cannot.
+    set(&cluster, &["sync.mode=strict", "sync.count=1"]).await?;
+    let load = start_load(cluster.read_write_except(&[&primary])?, 10).await?;
+    kill_primary(&mut cluster, &primary).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    ensure!(reader.run("SELECT").await.is_err(), "the query still runs");
+    until_prints(&ctl, &["events"], &["that blocked WAL replay"]).await?;
+    cluster.restart_stopped()?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cascading_replica_holds_back_neither_vacuum_nor_a_strict_primary() -> anyhow::Result<()>
+{
+    let options = ClusterOptions::new(3)
+        .initial("sync.mode", "strict")
+        .initial("postgres.parameters.hot_standby_feedback", "on")
+        .initial("postgres.parameters.wal_receiver_status_interval", 1);
+    let mut cluster = Cluster::start_with(options).await?;
+    cluster.wait_standbys(2).await?;
+    let [primary, upstream, cascading] = primary_first(&cluster).await?;
+    let server = cluster.direct(&primary)?;
+    let slots = |which| format!("SELECT count(*) FROM pg_replication_slots WHERE {which}");
+    until_value(&server, &slots("xmin IS NOT NULL"), &2_i64).await?;
+
+    let tag = format!("replicate_from={upstream}");
+    cluster
+        .ctl()
+        .run_ok(&["member", "set", &cascading, &tag])
+        .await?;
+    until_value(&server, &slots("NOT active AND xmin IS NULL"), &1_i64).await?;
+
+    let load = start_load(cluster.read_write_except(&[&primary])?, 10).await?;
+    kill_primary(&mut cluster, &primary).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    cluster.restart_stopped()?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
