@@ -87,6 +87,14 @@ pub(crate) struct Fault {
     pub(crate) period: Period,
 }
 
+/// A period with a lasting fault, in which a safe primary is possible.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Demand {
+    pub(crate) period: Period,
+    /// The longest time without a commit that is allowed.
+    pub(crate) bound: Duration,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -135,6 +143,9 @@ pub(crate) struct Journal {
     pub(crate) counts: RefCell<BTreeMap<String, usize>>,
     pub(crate) faults: RefCell<Vec<Fault>>,
     pub(crate) invocations: RefCell<Vec<Invocation>>,
+    pub(crate) demands: RefCell<Vec<Demand>>,
+    /// The runs of `doctor` that said that the primary accepts writes.
+    pub(crate) writable_claims: RefCell<Vec<Period>>,
 }
 
 impl Journal {

@@ -29,6 +29,9 @@ use pgha_harness::netns;
 use crate::plan::{Plan, Selection};
 use crate::run::Verdict;
 
+/// The futures of a seed are large in a debug build.
+const STACK_BYTES: usize = 16 << 20;
+
 /// Runs operator commands and faults against real clusters, and checks what pgha reported.
 #[derive(Parser)]
 #[command(name = "pgha-campaign", version)]
@@ -72,7 +75,10 @@ fn parse_minutes(text: &str) -> anyhow::Result<Duration> {
 fn main() -> anyhow::Result<ExitCode> {
     let cli = Cli::parse();
     if cli.list {
-        for action in actions::ALL.iter().chain(actions::DISASTERS) {
+        for action in [actions::ALL, actions::LASTING, actions::DISASTERS]
+            .into_iter()
+            .flatten()
+        {
             println!("{}: {}", action.name, action.commands.join(", "));
         }
         return Ok(ExitCode::SUCCESS);
@@ -90,19 +96,21 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     let (queue, clean) = (Mutex::new(plans.iter()), Mutex::new(0));
     let next = || queue.lock().next();
-    std::thread::scope(|scope| {
-        for _ in 0..cli.jobs {
-            scope.spawn(|| {
-                while let Some(plan) = next() {
-                    match run::run(plan, &cli.newer, &cli.logs) {
-                        Verdict::Clean => *clean.lock() += 1,
-                        Verdict::Failed => {}
-                        Verdict::Interrupted => *queue.lock() = [].iter(),
-                    }
-                }
-            });
+    let run_seeds = || {
+        while let Some(plan) = next() {
+            match run::run(plan, &cli.newer, &cli.logs) {
+                Verdict::Clean => *clean.lock() += 1,
+                Verdict::Failed => {}
+                Verdict::Interrupted => *queue.lock() = [].iter(),
+            }
         }
-    });
+    };
+    std::thread::scope(|scope| {
+        (0..cli.jobs).try_for_each(|_| {
+            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+            thread.spawn_scoped(scope, run_seeds).map(drop)
+        })
+    })?;
     let clean = clean.into_inner();
     println!("{clean} of {} seeds were clean", plans.len());
     Ok(ExitCode::from(u8::from(clean < plans.len())))

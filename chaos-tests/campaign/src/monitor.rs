@@ -10,6 +10,8 @@ use crate::reports::{Event, Operation, PrimaryChange, SettingsVersion};
 use crate::world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Each run of `doctor` makes every member start PostgreSQL on trial.
+const DOCTOR_INTERVAL: Duration = Duration::from_secs(5);
 const POLLS_PER_REFRESH: usize = 10;
 
 /// What pgha has reported. It keeps only the latest entries of each list, so they accumulate here.
@@ -64,6 +66,14 @@ impl Reported {
             }
             let _repeated_later = self.refresh(world).await;
         }
+    }
+}
+
+/// Runs `doctor` on each member in turn, so that an oracle can check what it claims.
+pub(crate) async fn poll_doctor(world: &World<'_>) -> Infallible {
+    loop {
+        let _repeated_later = world.operator().current_findings().await;
+        sleep(DOCTOR_INTERVAL).await;
     }
 }
 

@@ -107,7 +107,12 @@ impl Operator<'_> {
     }
 
     pub(crate) async fn current_findings(&self) -> anyhow::Result<Vec<Finding>> {
+        let (journal, sent) = (self.world.journal, self.world.journal.clock.now());
         let mut findings: Vec<Finding> = self.query("doctor").await?;
+        if findings.iter().any(Finding::claims_writes) {
+            let period = Period::new(sent, journal.clock.now());
+            journal.writable_claims.borrow_mut().push(period);
+        }
         findings.retain(Finding::is_current);
         Ok(findings)
     }

@@ -15,6 +15,7 @@ use crate::features::{Feature, Features};
 #[derive(Default)]
 pub(crate) struct Selection {
     actions: Vec<&'static Action>,
+    lasting: Option<&'static Action>,
     disaster: Option<&'static Action>,
     features: Features,
 }
@@ -25,6 +26,9 @@ impl Selection {
         for name in names {
             if let Some(action) = actions::ALL.iter().find(|action| action.name == name) {
                 selection.actions.push(action);
+            } else if let Some(action) = actions::LASTING.iter().find(|action| action.name == name)
+            {
+                selection.lasting = Some(action);
             } else if let Some(action) =
                 actions::DISASTERS.iter().find(|action| action.name == name)
             {
@@ -52,6 +56,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) features: Features,
     pub(crate) steps: Vec<Step>,
+    pub(crate) lasting: Step,
     pub(crate) disaster: Option<Step>,
     pub(crate) length: Duration,
 }
@@ -96,7 +101,14 @@ impl Plan {
             action,
             seed: rng.random(),
         });
+        let drawn = actions::LASTING.choose_weighted(&mut rng, |action| action.weight)?;
+        let lasting = Step {
+            at: length,
+            action: only.lasting.unwrap_or(drawn),
+            seed: rng.random(),
+        };
         Ok(Self {
+            lasting,
             seed,
             features,
             steps,
@@ -109,7 +121,12 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}: {}", self.seed, self.features)?;
-        for step in self.steps.iter().chain(&self.disaster) {
+        for step in self
+            .steps
+            .iter()
+            .chain([&self.lasting])
+            .chain(&self.disaster)
+        {
             write!(f, "\n{:7.1} s  {}", step.at.as_secs_f64(), step.action.name)?;
         }
         Ok(())
@@ -140,11 +157,17 @@ mod tests {
     #[test]
     fn every_action_and_feature_is_drawn() {
         let plans: Vec<_> = (1..=100).map(|seed| plan(seed, &[])).collect();
-        let steps = plans
-            .iter()
-            .flat_map(|plan| plan.steps.iter().chain(&plan.disaster));
+        let steps = plans.iter().flat_map(|plan| {
+            plan.steps
+                .iter()
+                .chain([&plan.lasting])
+                .chain(&plan.disaster)
+        });
         let names: BTreeSet<_> = steps.map(|step| step.action.name).collect();
-        assert_eq!(names.len(), actions::ALL.len() + actions::DISASTERS.len());
+        assert_eq!(
+            names.len(),
+            actions::ALL.len() + actions::LASTING.len() + actions::DISASTERS.len()
+        );
         for feature in Feature::value_variants() {
             assert!(plans.iter().any(|plan| plan.features.has(*feature)));
             assert!(!names.contains(feature.to_string().as_str()));

@@ -73,6 +73,10 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
+    pub(crate) fn claims_writes(&self) -> bool {
+        self.check == "primary" && self.level == "ok"
+    }
+
     /// Returns true for a problem or warning about the cluster's present state.
     pub(crate) fn is_current(&self) -> bool {
         /// These checks rightly remember what the campaign did.

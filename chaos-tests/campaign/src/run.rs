@@ -109,6 +109,11 @@ async fn run_phases(
     let actions = async {
         run_actions(world, plan).await?;
         recovery::wait_recovered(world).await?;
+        journal.log(plan.lasting.action.name);
+        world.is_recovering.set(false);
+        (plan.lasting.action.run)(Actor::new(world, plan.lasting.seed)).await?;
+        world.is_recovering.set(true);
+        recovery::wait_recovered(world).await?;
         journal.log("the cluster has recovered");
         // `doctor` rightly warns about a saturated server.
         clients.stop_heavy_load(world).await?;
@@ -119,6 +124,7 @@ async fn run_phases(
         // The other oracles may still explain why the cluster did not recover.
         ended = actions => journal.check("progress", ended),
         never = reported.poll(world) => match never {},
+        never = monitor::poll_doctor(world) => match never {},
         never = monitor::supervise(world) => match never {},
     }
     clients.stop_writers().await?;

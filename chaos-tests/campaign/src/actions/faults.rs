@@ -260,12 +260,12 @@ async fn with_cut<T>(world: &World<'_>, cut: Cut, work: impl Future<Output = T>)
     Ok(result)
 }
 
-async fn cut_for(
+pub(super) async fn cut_for<T>(
     world: &World<'_>,
     hosts: &[Host],
     cut: Cut,
-    hold: impl Future<Output = ()>,
-) -> Result<()> {
+    hold: impl Future<Output = T>,
+) -> Result<T> {
     let names: Vec<_> = hosts.iter().map(|host| host.name.clone()).collect();
     let what = format!("cut {cut:?}");
     world

@@ -4,6 +4,7 @@ mod actor;
 mod backups;
 mod disasters;
 mod faults;
+mod lasting;
 mod maintenance;
 mod membership;
 mod primary;
@@ -96,6 +97,14 @@ pub(crate) const ALL: &[Action] = catalog! {
     1 "during-backup" if Backups => triggers::during_backup;
     1 "during-outage" => triggers::during_outage;
     2 "cancel" => triggers::cancel, "operations cancel";
+};
+
+/// After the other actions, a seed has one of these faults, which the cluster has to get around.
+pub(crate) const LASTING: &[Action] = catalog! {
+    5 "lasting-cut" => lasting::cut;
+    2 "lasting-packet-loss" => lasting::packet_loss;
+    1 "lasting-hang" => lasting::hang;
+    2 "lasting-query" => lasting::query;
 };
 
 /// A seed ends with one of these. They rewrite the history, so the other oracles run before.

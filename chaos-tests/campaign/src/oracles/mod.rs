@@ -8,6 +8,7 @@ mod downtime;
 mod evidence;
 mod loss;
 mod outcomes;
+mod progress;
 mod safety;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,8 @@ const ALL: &[(&str, Oracle)] = &[
     ("synchronous commits", loss::no_synchronous_commit_is_lost),
     ("reported loss", loss::reports_match_the_ledger),
     ("downtime", downtime::reports_match_the_ledger),
+    ("lasting faults", progress::commits_resume),
+    ("doctor", progress::doctor_matches_the_ledger),
     ("consumers", consumers::missed_rows_are_announced),
     ("slots", consumers::switchovers_keep_slots),
     ("done", outcomes::done_is_recorded),

@@ -10,7 +10,7 @@ use pgha_harness::status::HistoryEntry;
 
 use super::{ALL, Evidence};
 use crate::clients::{Route, Row};
-use crate::journal::{Invocation, Journal, Outcome};
+use crate::journal::{Demand, Invocation, Journal, Outcome, Period};
 use crate::monitor::Reported;
 use crate::reports::{Event, Operation, PrimaryChange};
 
@@ -124,6 +124,33 @@ fn a_correct_run_passes() {
 #[test]
 fn a_second_writer_is_found() {
     assert!(failing(|it| it.rows.push(row(121, 1))).contains(&"one writer"));
+}
+
+fn period(from: u64, until: u64) -> Period {
+    Period::new(Duration::from_secs(from), Duration::from_secs(until))
+}
+
+#[test]
+fn commits_must_resume_while_a_fault_lasts() {
+    for (bound, expected) in [(21, &[][..]), (19, &["lasting faults"])] {
+        let (period, bound) = (period(99, 125), Duration::from_secs(bound));
+        let demand = Demand { period, bound };
+        assert_eq!(
+            failing(|it| it.journal.demands.borrow_mut().push(demand)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn doctor_must_not_claim_that_writes_work_during_an_outage() {
+    for (second, expected) in [(103, &[][..]), (110, &["doctor"])] {
+        let claim = period(second, second + 1);
+        assert_eq!(
+            failing(|it| it.journal.writable_claims.borrow_mut().push(claim)),
+            expected
+        );
+    }
 }
 
 #[test]
