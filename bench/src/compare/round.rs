@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
+use pgha_harness::hiccup::Hiccup;
 use pgha_harness::load::{self, Attempt, Load, LoadOptions};
 use pgha_harness::netns::Cut;
 use pgha_harness::{checker, process, wait};
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use super::journal::{self, Change};
 use super::loaded::Saturation;
 use super::profile::Profile;
-use super::scenario::{Fault, Scenario};
+use super::scenario::{Fault, Scenario, Targets};
 use super::system::{HOSTS, Setup, System};
 use crate::{Plan, idle};
 
@@ -40,6 +41,9 @@ pub(super) struct Sample {
     /// Acknowledged rows that are missing afterwards.
     pub(super) lost_rows: usize,
     pub(super) primary: Primary,
+    /// Rows per second in the second half of a partial failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rows_per_s: Option<f64>,
     /// pgbench's transactions per second before the fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     tps: Option<f64>,
@@ -190,7 +194,8 @@ pub(super) async fn run<S: System>(
         sleep(Duration::from_secs(profile.warm_up_seconds)).await;
         tps = Some(running.tps().await?);
     }
-    let (began, fault) = (Instant::now(), scenario.fault(before.host));
+    let fault = scenario.fault(targets(system, before.host).await?);
+    let began = Instant::now();
     let is_switchover = matches!(fault, Fault::Switchover);
     let (timed_out, mut switchover_error) = match inject(system, fault, before, &clients).await {
         Err(error) if is_switchover => (false, Some(format!("{error:#}"))),
@@ -218,7 +223,14 @@ pub(super) async fn run<S: System>(
         switchover_error.get_or_insert_with(|| "the journal shows a failover".to_owned());
     }
     let seconds = |time: Duration| time.as_millis() as f64 / 1000.0;
+    let second_half = began + FAILOVER_TIMEOUT / 2..began + FAILOVER_TIMEOUT;
+    let late_rows = rows
+        .iter()
+        .filter(|(at, _)| second_half.contains(at))
+        .count();
     Ok(Sample {
+        rows_per_s: matches!(fault, Fault::Partial(_))
+            .then(|| late_rows as f64 / seconds(FAILOVER_TIMEOUT / 2)),
         gap_s: seconds(gap.end - gap.start),
         gap_from_s: seconds(gap.start.saturating_duration_since(began)),
         tps,
@@ -232,6 +244,18 @@ pub(super) async fn run<S: System>(
             (true, false) => Primary::Restarted,
             (false, false) => Primary::Replaced,
         },
+    })
+}
+
+async fn targets(system: &impl System, primary: usize) -> anyhow::Result<Targets> {
+    let postgres = system.postgres(primary)?;
+    // The members are named n1, n2 and n3.
+    let sql = "SELECT right(application_name, 1)::int - 1 FROM pg_stat_replication \
+        ORDER BY sync_state = 'async' LIMIT 1";
+    Ok(Targets {
+        primary,
+        standby: postgres.value::<i32>(sql).await?.try_into()?,
+        postgres_port: postgres.address.port(),
     })
 }
 
@@ -253,6 +277,7 @@ async fn inject(
         }
         Fault::Switchover => system.switchover(primary.host).await,
         Fault::Timed(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
+        Fault::Partial(cut) => Hiccup::Links(cut).run(hosts, FAILOVER_TIMEOUT).await,
         Fault::UntilFailover(hiccup) => {
             let active = hiccup.begin(hosts).await?;
             timed_out = clients.failover_times_out().await;

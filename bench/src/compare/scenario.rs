@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use pgha_harness::hiccup::Hiccup;
+use pgha_harness::netns::Cut;
 
 const SLOW_FSYNC: Hiccup = Hiccup::SlowFsync(Duration::from_millis(200));
 const LATENCY: Hiccup = Hiccup::Latency(None, Duration::from_millis(300));
@@ -33,6 +34,11 @@ pub(crate) enum Scenario {
     Latency,
     LatencyHostLoss,
     HungDisk,
+    Firewall,
+    ClosedReplication,
+    NoOutgoing,
+    LossyPrimary,
+    StandbyLink,
     LoadedCrash,
     LoadedHostLoss,
     LoadedSwitchover,
@@ -50,6 +56,17 @@ pub(super) enum Fault {
     Timed(Hiccup, u64),
     /// A fault that lasts until another member accepts writes.
     UntilFailover(Hiccup),
+    /// Links that fail for a minute. A failover is only one way to cope with that.
+    Partial(Cut),
+}
+
+/// What a fault aims at.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Targets {
+    pub(super) primary: usize,
+    /// A replica that commits wait for, if there is one.
+    pub(super) standby: usize,
+    pub(super) postgres_port: u16,
 }
 
 impl Scenario {
@@ -71,13 +88,19 @@ impl Scenario {
             Self::Latency => "round trips of 300 ms",
             Self::LatencyHostLoss => "host loss with round trips of 300 ms",
             Self::HungDisk => "primary's disk hangs",
+            Self::Firewall => "primary accepts no connections from members",
+            Self::ClosedReplication => "primary's PostgreSQL port closed to members",
+            Self::NoOutgoing => "primary cannot connect to members",
+            Self::LossyPrimary => "primary loses 30% of packets to members",
+            Self::StandbyLink => "link to a synchronous standby fails",
             Self::LoadedCrash => "crash of PostgreSQL, loaded",
             Self::LoadedHostLoss => "loss of the primary's host, loaded",
             Self::LoadedSwitchover => "switchover, loaded",
         }
     }
 
-    pub(super) const fn fault(self, primary: usize) -> Fault {
+    pub(super) const fn fault(self, targets: Targets) -> Fault {
+        let primary = targets.primary;
         match self {
             Self::Crash | Self::LoadedCrash => Fault::Crash,
             Self::HostLoss | Self::LoadedHostLoss => Fault::HostLoss(None),
@@ -95,6 +118,13 @@ impl Scenario {
             Self::Latency => Fault::Timed(LATENCY, 10_000),
             Self::LatencyHostLoss => Fault::HostLoss(Some(LATENCY)),
             Self::HungDisk => Fault::UntilFailover(Hiccup::HungDisk(Some(primary))),
+            Self::Firewall => Fault::Partial(Cut::Incoming(primary)),
+            Self::ClosedReplication => {
+                Fault::Partial(Cut::ClosedPort(primary, targets.postgres_port))
+            }
+            Self::NoOutgoing => Fault::Partial(Cut::Outgoing(primary)),
+            Self::LossyPrimary => Fault::Partial(Cut::LossyLink(primary, 30)),
+            Self::StandbyLink => Fault::Partial(Cut::Between(primary, targets.standby)),
         }
     }
 

@@ -81,12 +81,14 @@ impl Row {
         let lost: usize = samples.iter().map(|sample| sample.lost_rows).sum();
         let outcomes: BTreeSet<_> = samples.iter().map(|sample| sample.primary).collect();
         let outcomes: Vec<String> = outcomes.iter().map(|one| format!("{one:?}")).collect();
+        let rate = samples.iter().find_map(|sample| sample.rows_per_s);
+        let rate = rate.map_or_else(String::new, |rate| format!(", then {rate:.0} rows/s"));
         [
             match rounds {
                 _ if samples.iter().any(|sample| sample.timed_out) => {
                     format!("no failover in {} s", round::FAILOVER_TIMEOUT.as_secs())
                 }
-                1 => format!("{median:.2} s"),
+                1 => format!("{median:.2} s{rate}"),
                 _ => format!("{median:.2} s (worst of {rounds}: {worst:.2})"),
             },
             match samples.iter().filter(|sample| sample.session_ended).count() {
