@@ -165,8 +165,6 @@ impl Health {
         if self.io_stalls() {
             // The disk is the cause, and no restart helps.
             self.logins = None;
-        }
-        if self.io_stalls() || self.logins.is_some() {
             self.explained_at = now;
         }
         let wal_waited = self.wal_waits.map(|(streak, _)| streak.length());
@@ -225,8 +223,15 @@ impl Health {
         now.since(since).saturating_sub(lost.sum())
     }
 
+    /// Notes that a probe has failed with an error. Failing logins explain that, but not a timeout.
+    pub fn record_probe_error(&mut self, at: Mono) {
+        if self.logins_fail() {
+            self.explained_at = at;
+        }
+    }
+
     /// Returns true if PostgreSQL has been silent for too long. A primary's silence does not count
-    /// while its disk stalls or its logins fail: the rules for those replace it only if a replica
+    /// while its disk or its logins explain it: the rules for those replace it only if a replica
     /// is better off.
     pub fn is_silent_too_long(&self, since: Mono, is_primary: bool, now: Mono) -> bool {
         let since = match is_primary {

@@ -88,6 +88,17 @@ fn a_stalled_disk_explains_the_silence_of_a_primary() {
     assert!(health.is_silent_too_long(at(0), true, at(41)));
 }
 
+/// A frozen PostgreSQL fails the test logins too, and cannot shut down cleanly.
+#[test]
+fn failing_logins_explain_errors_of_the_probe_but_not_timeouts() {
+    let health = &mut Health::default();
+    health.record_login(Some("no response".to_owned()), at(0));
+    ticks(health, 0..=11, &WORKS);
+    assert!(health.is_silent_too_long(at(0), true, at(11)));
+    health.record_probe_error(at(11));
+    assert!(!health.is_silent_too_long(at(0), true, at(11)));
+}
+
 #[test]
 fn one_good_login_ends_a_streak_of_failures() {
     let mut health = Health::default();

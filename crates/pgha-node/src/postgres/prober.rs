@@ -56,7 +56,11 @@ pub enum ProbeReport {
     /// PostgreSQL is alive but refused a session or query with this message.
     Refusal(String),
     /// PostgreSQL is running but has not answered since the given time.
-    Silent { since: Mono, error: String },
+    Silent {
+        since: Mono,
+        error: String,
+        is_timeout: bool,
+    },
     /// A test login failed with this system error, or logins work again.
     Login(Option<String>),
     /// PostgreSQL does not accept sessions yet, and its recovery has advanced to this step.
@@ -516,6 +520,7 @@ impl ProbeLoop {
         (self.reports)(ProbeReport::Silent {
             since,
             error: error.to_string(),
+            is_timeout: matches!(error, SessionError::Timeout { .. }),
         });
     }
 }

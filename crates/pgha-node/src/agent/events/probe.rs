@@ -45,7 +45,16 @@ impl Agent {
                 self.clear_hung();
                 self.refusal = Some(text);
             }
-            ProbeReport::Silent { since, error } => self.handle_silence(since, &error),
+            ProbeReport::Silent {
+                since,
+                error,
+                is_timeout,
+            } => {
+                if !is_timeout {
+                    self.local.health.record_probe_error(clock::now());
+                }
+                self.handle_silence(since, &error);
+            }
             ProbeReport::Login(_) | ProbeReport::RecoveryProgress(_)
                 if !self.is_postgres_running() => {}
             ProbeReport::Login(error) => self.local.health.record_login(error, clock::now()),

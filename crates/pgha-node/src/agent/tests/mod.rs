@@ -224,6 +224,7 @@ impl Rig {
         let hang = self.agent.context.node.config.primary_hang;
         let silent = if for_too_long { hang * 2 } else { hang / 2 };
         self.send_probe_report(ProbeReport::Silent {
+            is_timeout: true,
             since: clock::now() - silent,
             error: "no answer".to_owned(),
         });
