@@ -65,7 +65,7 @@ fn a_replica_makes_no_offer_that_it_could_not_keep() {
                 .members
                 .get_mut(&name(1))
                 .expect("a member")
-                .priority = 0
+                .priority = 0;
         },
     ];
     assert_eq!(offer(SyncMode::Strict, |_| {}), Some(OfferKind::Ready));
