@@ -33,31 +33,25 @@ pub(crate) trait Disk: Send {
 /// Why a database cannot be opened or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
-    /// A host problem (permission, memory, descriptors, space) that does not imply corruption.
+    /// A host problem (permission, memory, space, device) that does not imply corruption.
     #[error("{0}")]
     Host(#[source] io::Error),
-    /// The content is corrupt, or may be.
+    /// The content is corrupt.
     #[error("{0}")]
     Corruption(String),
 }
 
 impl DiskError {
-    /// Classifies an OS error. Only errors that are certainly unrelated to the content count as
-    /// host problems; all others count as corruption.
+    /// Classifies an I/O error. A file that is missing, too short or invalid is corruption. Any other
+    /// error of the operating system, such as that of a lost SAN path, says nothing about the content.
     pub(crate) fn from_io(error: io::Error) -> Self {
         use io::ErrorKind::{
-            OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, ResourceBusy,
-            StorageFull, WouldBlock,
+            InvalidData, InvalidInput, IsADirectory, NotADirectory, NotFound, Other, UnexpectedEof,
         };
-        let no_descriptors = matches!(
-            error.raw_os_error().map(nix::errno::Errno::from_raw),
-            Some(nix::errno::Errno::EMFILE | nix::errno::Errno::ENFILE)
-        );
         match error.kind() {
-            OutOfMemory | PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | ResourceBusy
-            | StorageFull | WouldBlock => Self::Host(error),
-            _ if no_descriptors => Self::Host(error),
-            _ => Self::Corruption(error.to_string()),
+            InvalidData | InvalidInput | IsADirectory | NotADirectory | NotFound | Other
+            | UnexpectedEof => Self::Corruption(error.to_string()),
+            _ => Self::Host(error),
         }
     }
 }

@@ -13,6 +13,7 @@ mod image;
 mod log;
 mod membership;
 mod open;
+mod panics;
 mod pieces;
 mod quarantine;
 mod record;

@@ -1,4 +1,4 @@
-//! Creates and opens a store, and quarantines it if it may be corrupt.
+//! Creates and opens a store, and quarantines it if it is corrupt.
 //!
 //! ```text
 //! <dir>/lock           held while the store is open; names the process
@@ -6,7 +6,8 @@
 //! <dir>/store/tip      the number of the last durable write
 //! <dir>/store/told     the flushed WAL position that the lease holder last reported
 //! <dir>/store/snapshot the newest Raft snapshot
-//! <dir>/store/opening  how many processes in a row died while opening
+//! <dir>/store/panics   how many processes in a row panicked while opening
+//! <dir>/store/log.trial/ a copy of the database, on which a repair is tried
 //! <dir>/ruled-out      the generation of the cluster that was recovered without this store
 //! <dir>/store.new/     an unfinished store: no other member knows its id
 //! ```
@@ -22,6 +23,7 @@ use pgha_core::{Command, Generation, Level, StoreId};
 
 use super::error::StoreError;
 use super::flush_positions::FlushPositionsFile;
+use super::panics::PanicCounter;
 use super::sled_disk::SledDisk;
 use super::slot_file::SlotFile;
 use super::snapshot_file::{self, SnapshotError, SnapshotFile};
@@ -35,9 +37,9 @@ use crate::store::image::{self, HEAD_KEY, Head, Image, ImageError};
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A corrupt file can make the database abort the process instead of returning an error. After this
-/// many consecutive crashes the store counts as corrupt.
-const OPEN_CRASHES_MAX: u32 = 3;
+/// After this many consecutive panics while opening, the store counts as corrupt.
+const OPEN_PANICS_MAX: u32 = 3;
+const TRIAL_DIR: &str = "log.trial";
 
 /// The magic number of the file `tip`, which records how far the log was durable.
 ///
@@ -162,15 +164,12 @@ fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
     // Corruption of the file `told` does not affect the rest of the store.
     let reported =
         FlushPositionsFile::open(&store_dir.join("told")).map_err(at("opening the file `told`"))?;
-    record_open_attempt(&store_dir)?;
-    let content = read_content(&store_dir);
-    if !matches!(content, Err(Failure::Corruption(_))) {
-        // A host error such as a full disk must not count as a crash, or a healthy store would be
-        // quarantined.
-        fs::remove_file(store_dir.join("opening")).map_err(at("removing the file `opening`"))?;
-    }
-    let (disk, tip, image, snapshot) = content?;
-    // If the file reappeared after a power loss, it would count a crash that never happened.
+    ignore_not_found(fs::remove_dir_all(store_dir.join(TRIAL_DIR)))
+        .map_err(at("removing a copy of the database"))?;
+    let panics = PanicCounter::start(&store_dir).map_err(at("reading the file `panics`"))?;
+    let disk = open_or_repair(&store_dir, panics.earlier)?;
+    let (disk, tip, image, snapshot) = read_content(&store_dir, disk)?;
+    panics.reset().map_err(at("removing the file `panics`"))?;
     sync_dir(&store_dir).map_err(at("syncing the store directory"))?;
     Ok(OpenedStore {
         lock,
@@ -185,9 +184,9 @@ fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
 
 fn read_content(
     store_dir: &Path,
+    mut disk: SledDisk,
 ) -> Result<(SledDisk, SlotFile<1>, Image, Option<SnapshotFile>), Failure> {
     let at = |action| move |error| Failure::Host(action, error);
-    let mut disk = open_disk(&store_dir.join("log"))?;
     let records = disk.read_all()?;
     let (tip, durable_sequence) =
         SlotFile::open(&store_dir.join("tip"), TIP_MAGIC).map_err(DiskError::from_io)?;
@@ -254,46 +253,49 @@ fn create(path: &Path) -> Result<(), Failure> {
     sync_tree(path).map_err(at("syncing a new store"))
 }
 
-fn record_open_attempt(store_dir: &Path) -> Result<(), Failure> {
-    let path = store_dir.join("opening");
-    let crashes = match fs::read_to_string(&path) {
-        // An unparsable count was truncated by the last crash.
-        Ok(text) => text.trim().parse().unwrap_or(1),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-        Err(error) => return Err(Failure::Host("reading the file `opening`", error)),
-    };
-    if crashes >= OPEN_CRASHES_MAX {
+/// Opens the database of a store whose last `panics` attempts have panicked.
+fn open_or_repair(store_dir: &Path, panics: u32) -> Result<SledDisk, Failure> {
+    if panics >= OPEN_PANICS_MAX {
         return Err(Failure::Corruption(format!(
-            "pgha died {crashes} times in a row while opening it"
+            "pgha panicked {panics} times in a row while opening it"
         )));
     }
-    if crashes + 1 == OPEN_CRASHES_MAX {
-        // A broken index may be what crashes the database, so the last attempt goes without it.
-        ignore_not_found(SledDisk::set_index_aside(&store_dir.join("log")).map(drop))
-            .map_err(|error| Failure::Host("moving the index aside", error))?;
+    if panics + 1 == OPEN_PANICS_MAX {
+        // A broken index may be the cause.
+        repair_index(store_dir)?;
     }
-    fs::write(&path, (crashes + 1).to_string())
-        .map_err(|error| Failure::Host("writing the file `opening`", error))
+    let log = store_dir.join("log");
+    match open_disk(&log) {
+        Err(Failure::Corruption(_)) if repair_index(store_dir)? => open_disk(&log),
+        other => other,
+    }
+}
+
+/// Sets the database's index aside if a copy without it has every durable write. Otherwise changes
+/// nothing and returns false: without an index that it needs, the database erases its data.
+fn repair_index(store_dir: &Path) -> Result<bool, Failure> {
+    let at = |action| move |error| Failure::Host(action, error);
+    let (log, copy) = (store_dir.join("log"), store_dir.join(TRIAL_DIR));
+    let content = SledDisk::copy_without_index(&log, &copy)
+        .map_err(|error| DiskError::from_io(error).into())
+        .and_then(|()| read_content(store_dir, open_disk(&copy)?).map(drop));
+    ignore_not_found(fs::remove_dir_all(&copy)).map_err(at("removing a copy of the database"))?;
+    if matches!(content, Err(Failure::Corruption(_))) {
+        return Ok(false);
+    }
+    content?;
+    tracing::warn!("rebuilding the index of the Raft store");
+    SledDisk::set_index_aside(&log).map_err(at("moving the index aside"))?;
+    Ok(true)
 }
 
 fn open_disk(log: &Path) -> Result<SledDisk, Failure> {
-    if !log.join("db").is_file() {
-        // sled would create an empty database, which must never be mistaken for this store.
-        return Err(Failure::Corruption(
+    // sled would create an empty database, which must never be mistaken for this store.
+    match log.join("db").try_exists().map_err(DiskError::from_io)? {
+        true => Ok(SledDisk::open(log)?),
+        false => Err(Failure::Corruption(
             "the data file log/db is missing".to_owned(),
-        ));
-    }
-    match SledDisk::open(log) {
-        Err(DiskError::Corruption(found)) => {
-            let aside = SledDisk::set_index_aside(log)
-                .map_err(|error| Failure::Host("moving a corrupt index aside", error))?;
-            if !aside {
-                return Err(Failure::Corruption(found));
-            }
-            tracing::warn!(%found, "could not open the Raft store's database; retrying once without its index");
-            Ok(SledDisk::open(log)?)
-        }
-        other => Ok(other?),
+        )),
     }
 }
 

@@ -9,16 +9,18 @@
 //!   [pieces](super::pieces).
 //! - On a corrupt file it may panic instead of returning an error. That aborts the sidecar, so
 //!   recovery is left to the next start.
+//! - It cannot always rebuild its index. It then takes the data for a torn write, and erases it.
 //! - Its iterators continue after an error.
 //! - After a database is dropped, sled's own threads close it a while later.
 
-use std::fs::{File, TryLockError};
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::disk::{Disk, DiskError, KeyChange, Record};
+use super::disk::{Disk, DiskError, KeyChange, Record, ignore_not_found, rename};
 use super::pieces::Pieces;
 use crate::clock;
 
@@ -26,10 +28,13 @@ use crate::clock;
 /// sidecar grow for months.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const DATA_FILE: &str = "db";
+const CONFIG_FILE: &str = "conf";
+const BLOB_DIR: &str = "blobs";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The prefix of sled's index files, which can usually be rebuilt from the data file.
+/// The prefix of sled's index files. It writes one at each start.
 const INDEX_FILE_PREFIX: &str = "snap.";
+const UNFINISHED_SUFFIX: &str = ".generating";
 /// A broken index is kept under a name with this prefix, and not read again.
 const SET_ASIDE_PREFIX: &str = "broken-";
 
@@ -48,6 +53,9 @@ impl SledDisk {
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
         await_closed(&dir.join(DATA_FILE))?;
+        remove_unfinished_index(dir).map_err(DiskError::from_io)?;
+        // sled takes a failed read for a torn write, so find an unreadable disk first.
+        ignore_not_found(fs::read(dir.join(DATA_FILE)).map(drop)).map_err(DiskError::from_io)?;
         let database = config.open().map_err(classify_error)?;
         let data_file = File::open(dir.join(DATA_FILE)).map_err(DiskError::from_io)?;
         // A killed process may have written data without syncing it. This process reads that data
@@ -61,23 +69,61 @@ impl SledDisk {
         })
     }
 
-    /// Renames the index files, so that the next open scans the whole data file. A killed process
-    /// can leave a broken index with intact data; the data is verified afterwards as usual. Returns
-    /// true if there was an index.
-    pub(crate) fn set_index_aside(dir: &Path) -> io::Result<bool> {
-        let mut found = false;
-        for file in std::fs::read_dir(dir)? {
-            let name = file?.file_name().to_string_lossy().into_owned();
+    /// Copies the database in `dir` to the new directory `to`, without its index.
+    pub(crate) fn copy_without_index(dir: &Path, to: &Path) -> io::Result<()> {
+        fs::create_dir_all(to.join(BLOB_DIR))?;
+        let blobs = file_names(&dir.join(BLOB_DIR))?.into_iter();
+        let mut names = Vec::from_iter(blobs.map(|name| format!("{BLOB_DIR}/{name}")));
+        names.extend([DATA_FILE, CONFIG_FILE].map(str::to_owned));
+        names
+            .iter()
+            .try_for_each(|name| fs::copy(dir.join(name), to.join(name)).map(drop))
+    }
+
+    /// Renames the index files, so that the next open scans the whole data file.
+    pub(crate) fn set_index_aside(dir: &Path) -> io::Result<()> {
+        // Oldest first, so that an interruption does not leave sled an outdated one.
+        for name in file_names(dir)? {
             if name.starts_with(INDEX_FILE_PREFIX) {
-                std::fs::rename(
-                    dir.join(&name),
-                    dir.join(format!("{SET_ASIDE_PREFIX}{name}")),
+                rename(
+                    &dir.join(&name),
+                    &dir.join(format!("{SET_ASIDE_PREFIX}{name}")),
                 )?;
-                found = true;
             }
         }
-        Ok(found)
+        Ok(())
     }
+}
+
+/// The names in `dir`, sorted. None if it does not exist.
+fn file_names(dir: &Path) -> io::Result<BTreeSet<String>> {
+    match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        entries => entries?
+            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
+            .collect(),
+    }
+}
+
+/// Deletes an index that an interrupted start has only partly written, because sled would prefer it
+/// to the intact one. A complete one stays: a power loss may have undone only its renaming.
+fn remove_unfinished_index(dir: &Path) -> io::Result<()> {
+    for name in file_names(dir)?
+        .iter()
+        .filter(|it| it.ends_with(UNFINISHED_SUFFIX))
+    {
+        let path = dir.join(name);
+        // An index ends with its length in 8 bytes, and its checksum.
+        let bytes = fs::read(&path)?;
+        let parts = bytes
+            .split_last_chunk::<12>()
+            .filter(|(index, _)| !index.is_empty());
+        match parts.is_some_and(|(index, end)| end[8..] == crc32fast::hash(index).to_le_bytes()) {
+            true => File::open(&path)?.sync_all()?,
+            false => fs::remove_file(&path)?,
+        }
+    }
+    Ok(())
 }
 
 impl Disk for SledDisk {

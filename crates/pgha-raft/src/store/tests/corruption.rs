@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{append, binding, log_id, save_snapshot, temp_store_path};
+use crate::store::panics::PanicCounter;
 use crate::store::pieces::PIECE_BYTES;
 use crate::store::{Store, StoreError};
 use crate::tests::copy;
@@ -16,7 +17,7 @@ use rand::{Rng, SeedableRng};
 
 /// Everything that a store must preserve.
 #[derive(Debug, PartialEq)]
-struct Content {
+pub(super) struct Content {
     store_id: String,
     vote: Option<Vote>,
     entries: Vec<Entry>,
@@ -141,7 +142,7 @@ fn corrupt(path: &Path, kind: Corruption, random: &mut StdRng) {
 
 /// Opens a corrupted copy. Returns true if it is intact, and false if it was quarantined with all
 /// its files.
-fn check(path: &Path, expected: &Content, what: &str) -> bool {
+pub(super) fn check(path: &Path, expected: &Content, what: &str) -> bool {
     // A panic aborts the sidecar, which is then restarted.
     let mut starts = (0..4).map(|_| std::panic::catch_unwind(|| Store::open(path)));
     match starts.find_map(Result::ok).expect(what) {
@@ -237,32 +238,80 @@ async fn stale_database_copy_is_quarantined() {
 }
 
 #[test]
-fn repeated_crashes_while_opening_count_as_corruption() {
+fn repeated_panics_while_opening_count_as_corruption() {
     let (_dir, path) = temp_store_path();
+    let panic_while_opening = |times| {
+        for _ in 0..times {
+            let _counter = PanicCounter::start(&path.join("store")).unwrap();
+            std::panic::catch_unwind(|| panic!("as the database may")).unwrap_err();
+        }
+    };
     drop(Store::open(&path).unwrap());
-    fs::write(path.join("store/opening"), "2").unwrap();
-    drop(Store::open(&path).unwrap());
-    assert!(!path.join("store/opening").exists());
-    fs::write(path.join("store/opening"), "3").unwrap();
+    for _ in 0..2 {
+        panic_while_opening(2);
+        drop(Store::open(&path).unwrap());
+    }
+    panic_while_opening(3);
     let error = Store::open(&path).unwrap_err();
     assert!(matches!(error, StoreError::Quarantined { .. }), "{error}");
 }
 
+/// The store's newest index file.
+fn index_file(path: &Path) -> PathBuf {
+    let is_index = |file: &PathBuf| file.to_string_lossy().contains("/snap.");
+    files(path).into_iter().rfind(is_index).unwrap()
+}
+
+/// Builds a store with a history, which the database cannot open without its index.
+pub(super) async fn build_dependent_on_index(path: &Path) -> Content {
+    build(path).await;
+    for round in 0..100 {
+        let store = Store::open(path).unwrap();
+        let next = store.log_bounds().1.unwrap().index + 1;
+        for index in next..next + 8 {
+            append(&store, vec![entry(4, index)]).await.unwrap();
+        }
+        save_snapshot(&store, log_id(4, next), b"{}").await;
+        store.purge(log_id(4, next)).await.unwrap();
+        let expected = content(&store);
+        drop(store);
+        let trial = path.with_extension(round.to_string());
+        copy(path, &trial);
+        fs::remove_file(index_file(&trial)).unwrap();
+        if !check(&trial, &expected, "without an index") {
+            return expected;
+        }
+    }
+    panic!("the database never needed its index");
+}
+
 #[tokio::test]
-async fn the_last_attempt_after_crashes_does_not_read_the_index() {
+async fn an_index_that_is_needed_is_not_set_aside_after_panics() {
     let (_dir, path) = temp_store_path();
-    // A longer log may be unreadable without its index, and is then quarantined.
-    let store = Store::open(&path).unwrap();
-    store.save_vote(Vote::new_committed(1, 1)).await.unwrap();
+    let expected = build_dependent_on_index(&path).await;
+    fs::write(path.join("store/panics"), "2").unwrap();
+    assert!(check(&path, &expected, "after two panics"));
+}
+
+#[tokio::test]
+async fn a_failed_repair_of_the_index_leaves_the_data_as_it_was() {
+    let (_dir, path) = temp_store_path();
+    let expected = build_dependent_on_index(&path).await;
+    fs::write(index_file(&path), "broken").unwrap();
+    let before = fs::read(path.join("store/log/db")).unwrap();
+    assert!(!check(&path, &expected, "with a broken index"));
+    let after = fs::read(Store::quarantined_dirs(&path)[0].join("store/log/db")).unwrap();
+    assert!(after == before, "the data file was changed");
+}
+
+/// Builds a short log, whose index is broken and can be rebuilt.
+pub(super) async fn build_with_broken_index(path: &Path) -> Content {
+    let store = Store::open(path).unwrap();
     append(&store, vec![entry(1, 0), entry(1, 1)])
         .await
         .unwrap();
     let expected = content(&store);
     drop(store);
-    for (crashes, is_set_aside) in [("1", false), ("2", true)] {
-        fs::write(path.join("store/opening"), crashes).unwrap();
-        assert!(check(&path, &expected, crashes));
-        let is_index = |file: &PathBuf| file.to_string_lossy().contains("broken-snap.");
-        assert_eq!(files(&path).iter().any(is_index), is_set_aside);
-    }
+    fs::write(index_file(path), "broken").unwrap();
+    expected
 }

@@ -3,6 +3,7 @@
 
 mod corruption;
 mod failing;
+mod interrupted;
 mod membership;
 mod opening;
 mod power;

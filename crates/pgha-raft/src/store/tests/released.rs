@@ -147,19 +147,17 @@ fn released_snapshots_are_understood() {
     }
 }
 
-/// Three consecutive crashes while opening mark a store as corrupt, whichever version counted them.
+/// Releases counted every death while opening, which is no evidence of corruption.
 #[test]
-fn released_crash_counts_carry_over() {
+fn released_crash_counts_quarantine_no_store() {
     let released = fixtures("0.1.0");
     for crashes in 1..=3 {
         let (_dir, path) = temp_store_path();
         copy_fixture(&released.join("stores/new"), &path);
         let count = fs::read(released.join(format!("marks/opening-{crashes}"))).unwrap();
         fs::write(path.join("store/opening"), count).unwrap();
-        let opened = Store::open(&path).map(drop);
-        let counts = matches!(&opened, Err(StoreError::Quarantined { .. }));
-        assert_eq!(counts, crashes == 3, "{crashes}: {opened:?}");
-        assert_eq!(opened.is_ok(), crashes < 3, "{crashes}: {opened:?}");
+        Store::open(&path).unwrap();
+        assert!(!path.join("store/opening").exists());
     }
 }
 

@@ -47,14 +47,20 @@ impl ChildOutput {
     }
 }
 
-/// Returns why the test cannot run on this host, if so.
-fn skip_reason() -> Option<String> {
+/// Whether strace runs on this host. If not, reports the test as skipped.
+pub(super) fn can_trace() -> bool {
     let probe = "-f -y -xx -o /dev/null -e trace=fsync true";
-    match Command::new("strace").args(probe.split(' ')).output() {
-        Ok(output) if output.status.success() => None,
-        Ok(output) => Some(String::from_utf8_lossy(&output.stderr).into_owned()),
-        Err(error) => Some(format!("strace: {error}")),
-    }
+    let reason = match Command::new("strace").args(probe.split(' ')).output() {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+        Err(error) => format!("strace: {error}"),
+    };
+    // Bypass output capture, which hides what a passing test prints.
+    let _closed = writeln!(
+        std::io::stderr(),
+        "SKIPPED because strace does not run: {reason}"
+    );
+    false
 }
 
 fn run_traced(dir: &Path, trace: &Path, entry_bytes: usize) -> Vec<TraceEvent> {
@@ -163,13 +169,7 @@ fn simulate_power_losses(
 
 #[test]
 fn nothing_acknowledged_is_lost_on_power_loss() {
-    if let Some(reason) = skip_reason() {
-        // Bypass output capture, which hides what a passing test prints.
-        let mut terminal = std::io::stderr();
-        let _closed = writeln!(
-            terminal,
-            "SKIPPED the loss of power: strace does not run: {reason}"
-        );
+    if !can_trace() {
         return;
     }
     let torn = std::env::var("PGHA_TEST_POWER_TORN").map_or(40, |text| text.parse().unwrap());
