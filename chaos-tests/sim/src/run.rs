@@ -53,7 +53,9 @@ pub fn run(seed: u64, mutant: Option<Mutant>, tracing: bool) -> Outcome {
 
 /// Runs one seed with the given options.
 pub fn run_with(seed: u64, options: &Options) -> Outcome {
-    let mut simulation = Simulation::new(seed, shape_of(seed, options.mode), options);
+    let profile = options.mutant.and_then(Mutant::exposing_profile);
+    let mode = profile.map_or(options.mode, |profile| profile.mode);
+    let mut simulation = Simulation::new(seed, shape_of(seed, mode), options);
     while simulation.step() {}
     #[allow(clippy::cast_precision_loss)]
     let seconds = simulation.world.now as f64 / 1e9;

@@ -28,12 +28,12 @@ const MUTANT_SEEDS_MAX: u64 = 1200;
 /// Known seeds for mutants that take minutes to find. An outdated entry costs only that time: the
 /// test prints the seed to put here.
 const DETECTING_SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::ClocksRunAway, 251),
-    (Mutant::ForkIdsBelieved, 101),
-    (Mutant::GateUncheckedAfterResume, 255),
-    (Mutant::GrantorForgets, 281),
-    (Mutant::HandPromotionUnseen, 303),
-    (Mutant::OldIdVotes, 124),
+    (Mutant::ClocksRunAway, 92),
+    (Mutant::ForkIdsBelieved, 105),
+    (Mutant::GateUncheckedAfterResume, 992),
+    (Mutant::GrantorForgets, 215),
+    (Mutant::HandPromotionUnseen, 92),
+    (Mutant::OldIdVotes, 215),
 ];
 
 fn threads() -> usize {
