@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pgha_core::operation::{Change, Operation};
 use pgha_core::site_loss::{SiteLoss, predict};
 use pgha_core::steps::View;
-use pgha_core::{Command, Level, Tags};
+use pgha_core::{Command, Epoch, Level, Tags};
 use pgha_sim::checkers::simulation::Simulation;
 use pgha_sim::faults::fault::Heal;
 use pgha_sim::model::Shape;
@@ -235,22 +235,24 @@ fn a_role_with_asynchronous_commits_makes_the_failover_lossy() {
 }
 
 #[test]
-fn a_broken_link_between_the_data_sites_changes_neither_primary_nor_voters() {
+fn a_broken_link_between_the_data_sites_moves_only_a_primary_without_standbys() {
     for (seed, leader_site) in (0..9).zip("aaabbbccc".chars()) {
         println!("seed {seed}");
         let mut sites = Sites::form(seed as u64, LAYOUTS[seed % LAYOUTS.len()], SETTINGS[0]);
         sites.run(45);
         let (one, other, leaders) = (sites.nodes('a'), sites.nodes('b'), sites.nodes(leader_site));
         let world = &mut sites.simulation.world;
-        let before = (
-            world.truth.epoch,
+        let primary = world.index_of(&world.truth.primary().expect("elected").node);
+        let is_alone = other == [primary.expect("a member")];
+        let expected = (
+            Epoch(world.truth.epoch.0 + u64::from(is_alone)),
             world.raft.newest_membership().cloned().expect("formed"),
         );
         let votes = |node: &usize| {
             world.nodes[*node]
                 .disk
                 .raft_id
-                .is_some_and(|id| before.1.sets[0].contains(&id))
+                .is_some_and(|id| expected.1.sets[0].contains(&id))
         };
         let leader = leaders.into_iter().find(votes).expect("each site votes");
         world.elect(leader);
@@ -271,6 +273,7 @@ fn a_broken_link_between_the_data_sites_changes_neither_primary_nor_voters() {
         for seconds in [10, 70] {
             sites.run(seconds);
             assert!(sites.is_writable());
+            assert!(!sites.simulation.world.truth.sync_set().names().is_empty());
         }
         assert_eq!(sites.predict('c'), SiteLoss::NoQuorum);
         let world = &mut sites.simulation.world;
@@ -279,7 +282,7 @@ fn a_broken_link_between_the_data_sites_changes_neither_primary_nor_voters() {
         let world = &sites.simulation.world;
         assert_eq!(
             (world.truth.epoch, world.raft.newest_membership()),
-            (before.0, Some(&before.1))
+            (expected.0, Some(&expected.1))
         );
         assert!(
             "abc"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use pgha_harness::load::Load;
 use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut, Delay, Network};
 use pgha_harness::{Cluster, ClusterOptions, trial, wait};
@@ -82,16 +83,26 @@ async fn no_commit_is_lost_with_a_site_or_a_link() -> Result<()> {
         until_survivable(&cluster).await?;
     }
 
+    // A primary that has no standby in its own site moves to the other site. There it stays.
+    if cluster.primary().await? == "n3" {
+        break_link(&cluster, &load).await?;
+        assert_ne!(cluster.primary().await?, "n3");
+    }
     let primary = cluster.primary().await?;
-    hosts("a").try_for_each(|host| network(&cluster)?.cut(Cut::Between(host, 2)))?;
-    until_prints(&cluster.ctl_of("n4")?, &["status"], &["not_streaming"]).await?;
-    load.wait_for_rows(100, TIMEOUT).await?;
-    network(&cluster)?.heal()?;
-    until_survivable(&cluster).await?;
+    break_link(&cluster, &load).await?;
     assert_eq!(cluster.primary().await?, primary);
     trial::check_rows(&cluster, load.stop().await?, true).await?;
     cluster.finish();
     Ok(())
+}
+
+/// Cuts the link between the data sites until commits have resumed.
+async fn break_link(cluster: &Cluster, load: &Load) -> Result<()> {
+    hosts("a").try_for_each(|host| network(cluster)?.cut(Cut::Between(host, 2)))?;
+    until_prints(&cluster.ctl_of("n4")?, &["status"], &["not_streaming"]).await?;
+    load.wait_for_rows(100, TIMEOUT).await?;
+    network(cluster)?.heal()?;
+    until_survivable(cluster).await
 }
 
 async fn check_reads_and_standbys(cluster: &Cluster) -> Result<()> {
