@@ -177,9 +177,13 @@ fn measure(input: &Input<'_>, own: Option<LastWritable>, epoch: Epoch) -> Option
     let own = own.map(|last| (&input.me.name, last, input.now.since(last.at)));
     let mut known: Vec<_> = reported.chain(own).collect();
     let newest = known.iter().map(|(_, last, _)| last.epoch).max()?;
-    known.retain(|(_, last, _)| {
-        last.epoch == newest && !matches!(last.basis, Basis::Serving | Basis::Unobserved)
-    });
+    known.retain(|(_, last, _)| last.epoch == newest && last.basis != Basis::Serving);
+    // If one member saw the primary keep its lease unobserved, what others saw at that time is
+    // outdated too.
+    let unobserved = known.iter().filter(|it| it.1.basis == Basis::Unobserved);
+    if let Some(since) = unobserved.map(|(.., age)| *age).min() {
+        known.retain(|(_, last, age)| last.is_firsthand() || *age + STALL_MIN < since);
+    }
 
     // No member remembers a later primary that served, or the cluster was meant to have none.
     let is_unmeasurable = |entry: &JournalEntry| {
