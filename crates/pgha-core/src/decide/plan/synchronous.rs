@@ -94,6 +94,7 @@ fn plan_step(
             *name != record.node
                 && member.can_be_sync_standby()
                 && !there(&name)
+                && !state.has_failed_to_commit(name)
                 && reports.fresh(name).is_some_and(|it| can_attach(it, record))
         };
         let until = input.since.opened + ATTACH_TIMEOUT + input.local.latency * 2;

@@ -486,6 +486,29 @@ fn a_new_primary_does_not_wait_for_a_standby_that_is_down() {
     assert_eq!(proposed(&scene), None);
 }
 
+/// It has WAL that no standby confirmed, so it needs a rewind first.
+#[test]
+fn a_new_primary_does_not_wait_for_the_one_that_stepped_down() {
+    for (why, waits) in [("ordered", true), (Cause::COMMITS_BLOCKED, false)] {
+        let mut scene = synchronous(SyncMode::Sync);
+        let own = scene.state.members.get_mut(&name(1)).expect("a member");
+        own.tags.no_sync = true;
+        let why = why.to_owned();
+        scene.revoke(Cause::Released { why });
+        let promotion = super::fixtures::primary(2, 3, StartKind::Promotion, 2, 1, 0x1000);
+        scene.apply(promotion);
+        scene.apply(super::fixtures::opened(2, 2, Some(0x1000)));
+        apply_step(&mut scene, SyncStep::To(set(&[2], 1)));
+        let mut primary = report_of(3);
+        primary.nonce = scene.state.primary().expect("elected").nonce;
+        primary.standbys = Some(Standbys::default());
+        scene.receive(primary);
+        scene.receive(report_of(2));
+        scene.since.opened = NOW;
+        assert_eq!(proposed(&scene).is_none(), waits);
+    }
+}
+
 /// n3 replaced n2 at 0x1000 for this cause, and was lost before a standby had followed it.
 fn after_second_failure(level: Level, cause: Cause) -> Scene {
     let mut scene = synchronous(SyncMode::Sync);
