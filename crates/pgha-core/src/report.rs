@@ -440,6 +440,11 @@ impl MemberReport {
         self.links.as_ref().is_some_and(|it| it.fails(name, port))
     }
 
+    /// Whether its PostgreSQL runs as a primary that has opened, even if it is suspended now.
+    pub fn runs_primary(&self) -> bool {
+        self.gate_open.is_some() || self.reason == Some(Reason::Suspended)
+    }
+
     /// A coarse measure of the WAL that it has yet to replay: 0 below 32 MiB, and 1 more for each
     /// doubling.
     pub fn backlog_class(&self) -> u32 {

@@ -44,16 +44,24 @@ pub(super) fn reason(
     let mut contacts = contacts.filter(|(other, _)| input.fresh(other).is_some());
     let is_steady =
         contacts.any(|(_, it)| input.now >= it.since + RECONNECT_MARGIN + input.local.latency);
-    let failing = reports
-        .all_fresh()
-        .filter(|it| it.cannot_connect(name, Port::Postgres));
+    let is_blamed = |ports: &[Port]| {
+        let blames = |it: &&MemberReport| ports.iter().any(|port| it.cannot_connect(name, *port));
+        reports.all_fresh().filter(blames).count() >= 2
+    };
     let is_synchronous = input.state.guaranteed_sets().is_some();
     if is_steady && !input.is_quorum(|it| links.is_mutual(it)) {
         Some("it is not in contact with a quorum")
     } else if is_synchronous && input.state.has_failed_to_commit(name) {
         Some("it could not commit as primary")
-    } else if is_synchronous && is_steady && report.role == Role::Replica && failing.count() >= 2 {
+    } else if is_synchronous
+        && is_steady
+        && report.role == Role::Replica
+        && is_blamed(&[Port::Postgres])
+    {
         Some("other members cannot connect to its PostgreSQL")
+    } else if is_synchronous && report.runs_primary() && is_blamed(&[Port::Raft, Port::Postgres]) {
+        // With packet loss, its contact is never steady.
+        Some("it lost its lease, and connections to it still fail")
     } else {
         None
     }

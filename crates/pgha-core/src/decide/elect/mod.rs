@@ -72,10 +72,16 @@ pub(super) fn elect(
     // A member with bad links is still better than no primary.
     let mut connected = candidates.clone();
     let has_rejected = cut_off::reject(input, reports, revoked.requested_target(), &mut connected);
-    if !elect_among(input, reports, revoked, &connected, decision) && has_rejected {
-        decision.why.cluster = None;
-        elect_among(input, reports, revoked, &candidates, decision);
+    if elect_among(input, reports, revoked, &connected, decision) || !has_rejected {
+        return;
     }
+    // A Raft leader with better links may get the answers that this one lacks.
+    let until = input.since.phase + TARGET_TIMEOUT + input.local.latency;
+    if input.local.outranked_since.is_some() && input.now < until {
+        return decision.wake(input.now, until);
+    }
+    decision.why.cluster = None;
+    elect_among(input, reports, revoked, &candidates, decision);
 }
 
 /// Proposes one of `candidates`, or waits for something. Returns false if none can be promoted.

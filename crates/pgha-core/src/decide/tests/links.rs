@@ -1,11 +1,13 @@
 //! Offers to take over, and elections among members with bad links or a replay backlog (P22).
 
+use std::time::Duration;
+
 use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
 use super::synchronous::synchronous;
 use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
 use crate::settings::SyncMode;
-use crate::{Level, Lsn};
+use crate::{Level, Lsn, Reason, StartKind};
 
 fn cluster(mode: SyncMode) -> Scene {
     let mut scene = synchronous(mode);
@@ -108,6 +110,35 @@ fn a_member_that_reaches_no_quorum_is_elected_only_if_no_other_can_be() {
         .expect("a member")
         .priority = 0;
     assert_eq!(scene.elected().expect("one is").0, name(3));
+}
+
+#[test]
+fn a_member_with_bad_links_is_not_elected_while_the_raft_leadership_may_move() {
+    let mut scene = election();
+    links_of_n3(&mut scene).silent = [name(1), name(2)].into();
+    let own = scene.state.members.get_mut(&name(1)).expect("a member");
+    own.priority = 0;
+    scene.local.outranked_since = Some(NOW);
+    scene.since.phase = NOW - Duration::from_secs(1);
+    assert_eq!(scene.elected(), None);
+    scene.since.phase = NOW - Duration::from_secs(4);
+    assert_eq!(scene.elected().expect("one is").0, name(3));
+}
+
+#[test]
+fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_reach_it() {
+    let mut scene = election();
+    scene.receive_position(2, at(1, 0x2000, &[]), true);
+    let former = scene.peers.get_mut(&name(2)).expect("heard");
+    former.since = NOW;
+    former.report.reason = Some(Reason::Suspended);
+    former.report.links = Some(Links::default());
+    former.report.wal_position.as_mut().expect("set").running = true;
+    let failures = &mut scene.local.failed_connections;
+    failures.insert((name(2), Port::Postgres), NOW);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
+    links_of_n3(&mut scene).failing = [(name(2), Port::Raft)].into();
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 #[test]
