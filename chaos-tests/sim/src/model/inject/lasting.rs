@@ -104,7 +104,11 @@ impl World {
     /// Closes the links of this run's [`LinkCase`].
     pub(crate) fn close_links(&mut self) {
         let case = LinkCase::nth(self.seed);
-        self.move_leadership(case.leader);
+        let primary = self.truth.primary().and_then(|it| self.index_of(&it.node));
+        // The case numbers the members so that the primary is the first.
+        let mut nodes = [0, 1, 2];
+        nodes.swap(0, primary.expect("no fault has struck yet"));
+        self.move_leadership(nodes[case.leader]);
         let has_data = |node: usize| self.nodes[node].kind == MemberKind::Data;
         let links = self
             .all_links()
@@ -112,7 +116,9 @@ impl World {
         let closed = links
             .enumerate()
             .filter(|(bit, _)| case.closed >> bit & 1 == 1);
-        self.links.closed = closed.map(|(_, link)| link).collect();
+        self.links.closed = closed
+            .map(|(_, (from, to, port))| (nodes[from], nodes[to], port))
+            .collect();
         self.trace(None, || {
             format!("LASTING {case:?}: {:?}", self.links.closed)
         });
