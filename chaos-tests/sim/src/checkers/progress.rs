@@ -56,8 +56,10 @@ impl Checkers {
             self.progress.is_redundant = Some(self.is_redundant(world, lasting));
         }
         let is_redundant = self.progress.is_redundant == Some(true);
-        let mut cores = lasting.cores.iter();
-        let core = cores.find(|core| is_redundant || self.can_serve(world, core));
+        let cores = lasting.cores.iter();
+        let core = cores
+            .filter(|core| is_redundant || self.can_serve(world, core))
+            .min_by_key(|core| faulty_members(world, core));
         let progress = &mut self.progress;
         if let Some(core) = core.filter(|_| !has_committed) {
             let (waited, excused) = &mut progress.waited;
@@ -72,7 +74,7 @@ impl Checkers {
             } else {
                 Duration::ZERO
             };
-            let faulty = world.nodes.len() - core.len();
+            let faulty = (faulty_members(world, core), world.links.loss.len());
             let checked =
                 invariant::check_progress(Duration::from_nanos(waited), faulty, hang, || {
                     describe_members(world)
@@ -94,7 +96,7 @@ impl Checkers {
         }
         progress.is_over = true;
         let seconds = progress.longest.div_ceil(SECOND);
-        self.count(&match core.map(|core| world.nodes.len() - core.len()) {
+        self.count(&match core.map(|core| faulty_members(world, core)) {
             None => NO_SAFE_PRIMARY.to_owned(),
             Some(_) if lasting.has_hang => format!("commits within {seconds:2} s of a hang"),
             Some(faulty) => format!("commits with {faulty} faulty within {seconds:2} s"),
@@ -204,6 +206,11 @@ fn data_members(world: &World, core: &[usize]) -> impl Iterator<Item = usize> {
     core.iter()
         .copied()
         .filter(|node| world.nodes[*node].kind == MemberKind::Data)
+}
+
+/// Those outside the core, and one in it if a PostgreSQL port is closed there too.
+fn faulty_members(world: &World, core: &[usize]) -> usize {
+    world.nodes.len() - core.len() + usize::from(!can_replicate(world, core))
 }
 
 fn can_replicate(world: &World, core: &[usize]) -> bool {

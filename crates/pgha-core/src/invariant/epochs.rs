@@ -225,14 +225,17 @@ pub fn check_sessions_kept(
 }
 
 /// P22: a safe primary has been possible for `waited`, and no commit has completed. Each of the
-/// `faulty` members may cost one attempt, and `hang` more. The time is that of the default lease.
+/// `faulty` members may cost one attempt, or two if it loses packets, and `hang` more. The time is
+/// that of the default lease.
 pub fn check_progress(
     waited: Duration,
-    faulty: usize,
+    (faulty, lossy): (usize, usize),
     hang: Duration,
     describe: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    let most = (Duration::from_secs(5) + hang) * u32::try_from(faulty.max(1)).unwrap_or(u32::MAX);
+    const ATTEMPT: Duration = Duration::from_secs(5);
+    let times = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let most = (ATTEMPT + hang) * times(faulty.max(1)) + ATTEMPT * times(lossy);
     match waited > most {
         true => Err(Violation::NoProgress {
             most,
