@@ -141,7 +141,7 @@ pub enum NodeEvent {
     /// The address of a member refused a connection.
     Refused(Nonce, usize),
     /// The test connection to this port, begun at this time, has failed.
-    LinkTestFailed(Nonce, (MemberName, super::links::Port), Mono),
+    LinkTestFailed(Nonce, (MemberName, pgha_core::report::Port), Mono),
     /// This postmaster, and perhaps the checkpointer, has reloaded the synchronous standby set.
     Synchronized(Nonce, u64, SyncSet<MemberName>, bool),
     /// The walsender of this standby reloads the synchronous standby set.

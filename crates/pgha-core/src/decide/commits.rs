@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::links::FAILURE_MEMORY;
 use super::local::STANDBY_LAG_MAX;
 use super::offer::offers_in;
-use super::{Action, Decision, Input, StopMode, Tree, health, stop};
+use super::{Action, Decision, Input, StopMode, Tree, stop};
 use crate::report::{CommitStall, Finding, MemberReport, MemberState, Offer, OfferKind, Role};
 use crate::settings::{SyncMode, waits_for_replicas};
 use crate::state::PrimaryRecord;
@@ -16,6 +16,26 @@ use crate::{Level, MemberName, Reason};
 const RELAY_MARGIN: Duration = Duration::from_millis(500);
 /// A test write that takes longer may be the start of a hang.
 const DISK_DOUBT: Duration = Duration::from_millis(500);
+/// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
+const STORE_STALL_MIN: Duration = Duration::from_secs(1);
+/// How long a primary serves before it steps down, indexed by the number of consecutive epochs that
+/// ended for the same reason. The cause may follow the clients from one primary to the next.
+const STEP_DOWN_BACKOFF: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_secs(30),
+    Duration::from_secs(600),
+    Duration::from_secs(3600),
+];
+
+/// See [`STEP_DOWN_BACKOFF`].
+pub(super) fn step_down_backoff(in_a_row: usize) -> Duration {
+    STEP_DOWN_BACKOFF[in_a_row.min(STEP_DOWN_BACKOFF.len() - 1)]
+}
+
+/// See [`crate::health::HealthReport::store_stalls`].
+pub(super) fn store_stalls(input: &Input<'_>) -> bool {
+    input.local.store_fsync >= STORE_STALL_MIN + input.local.latency
+}
 
 /// After this time a stall counts as blocked commits. The failed tests of an outage that has ended
 /// are forgotten by then, because a stall counts only while the lease is renewed (P15).
@@ -102,7 +122,7 @@ fn may_step_down(input: &Input<'_>) -> bool {
         && local.stopping.is_none()
         && !local.synchronous.wait.awaits_replay
         && waits_for_standbys(input)
-        && input.now >= input.since.phase + health::step_down_backoff(own.count())
+        && input.now >= input.since.phase + step_down_backoff(own.count())
 }
 
 /// Whether other standbys keep up, and a Raft leader can learn of that.
@@ -146,7 +166,7 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
     let stays = |name: &MemberName| {
         *name == input.me.name || input.fresh(name).is_some_and(|it| !it.shutting_down)
     };
-    !may_be_replaced && !is_leaving && !health::store_stalls(input) && input.is_quorum(stays)
+    !may_be_replaced && !is_leaving && !store_stalls(input) && input.is_quorum(stays)
 }
 
 /// The problem to show while this primary's commits are blocked, with the cause.
@@ -171,7 +191,7 @@ pub fn commits_finding(input: &Input<'_>) -> Option<Finding> {
             ),
             format!("end the long queries or resume replay on {late}"),
         )
-    } else if health::store_stalls(input) {
+    } else if store_stalls(input) {
         (
             format!(
                 "they wait for {late}, and {me} cannot change its standbys because its Raft store hangs"

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::local::StopMode;
-use super::{Action, Decision, Input, Local, Tree, handover, is_mine, offer, stop};
+use super::{Action, Decision, Input, Local, Tree, commits, handover, is_mine, offer, stop};
 use crate::health::{DiskState, HealthReport};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::{MemberReport, MemberState, OfferKind, Role};
@@ -20,30 +20,10 @@ const RESTART_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cause in the journal. The backoff finds earlier epochs by this text.
 const NO_LOGINS: &str = "new clients could not log in";
-/// How long a primary serves before it steps down, indexed by the number of consecutive epochs that
-/// ended for the same reason. The cause may follow the clients from one primary to the next.
-const STEP_DOWN_BACKOFF: [Duration; 4] = [
-    Duration::ZERO,
-    Duration::from_secs(30),
-    Duration::from_secs(600),
-    Duration::from_secs(3600),
-];
 /// The time between two restarts of a replica for failing logins.
 const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
 /// See [`HealthReport::is_late`].
 const LATE_AFTER: Duration = Duration::from_secs(2);
-/// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
-const STORE_STALL_MIN: Duration = Duration::from_secs(1);
-
-/// See [`STEP_DOWN_BACKOFF`].
-pub(super) fn step_down_backoff(in_a_row: usize) -> Duration {
-    STEP_DOWN_BACKOFF[in_a_row.min(STEP_DOWN_BACKOFF.len() - 1)]
-}
-
-/// See [`HealthReport::store_stalls`].
-pub(super) fn store_stalls(input: &Input<'_>) -> bool {
-    input.local.store_fsync >= STORE_STALL_MIN + input.local.latency
-}
 
 /// How long the primary of `record` may go without progress before it has opened.
 pub(super) const fn stall_timeout(record: &PrimaryRecord) -> Duration {
@@ -77,7 +57,7 @@ pub(super) fn step_down(
                 .iter()
                 .rev()
                 .take_while(ended_for_logins);
-            let backoff = step_down_backoff(in_a_row.count());
+            let backoff = commits::step_down_backoff(in_a_row.count());
             // A restart disconnects the sessions that still work, and does not repair a fault that
             // other members share.
             let is_shared = live_reports(input).any(|report| report.health.logins_fail);
@@ -217,7 +197,7 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
         disk: health.disk(),
         logins_fail: health.logins_fail() || local.down_for_logins,
         advances: becoming_primary(input).is_some_and(advances) || handover::is_advancing(input),
-        store_stalls: store_stalls(input),
+        store_stalls: commits::store_stalls(input),
         is_late: local
             .probe
             .as_ref()
