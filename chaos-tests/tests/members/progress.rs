@@ -139,6 +139,8 @@ async fn no_query_on_a_standby_blocks_commits_for_long() -> anyhow::Result<()> {
     let [primary, _, busy] = primary_first(&cluster).await?;
     let ctl = cluster.ctl();
     ctl.run_ok(&["member", "set", &busy, "priority=0"]).await?;
+    // A change of the standbys restarts their streams, and a blocked replica could not reconnect.
+    ctl.run_ok(&["wait"]).await?;
     let reader = block_replay(&cluster, &busy).await?;
 
     // The commit can do without this standby, so the query continues.
