@@ -54,14 +54,6 @@ pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
         || fails
 }
 
-/// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names
-/// its old timeline, and `pg_rewind` would find nothing to do.
-pub(super) fn may_rewind(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    record.opened
-        && primary_report(input, record)
-            .is_some_and(|report| report.checkpointed == Some(record.timeline))
-}
-
 pub(super) fn lacks_required_wal(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let settled = input.local.settled.as_ref();
     record.opened && settled.is_some_and(|position| is_wal_removed(input, record, position))

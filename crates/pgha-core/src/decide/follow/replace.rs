@@ -1,6 +1,6 @@
 //! Replaces the data with `pg_rewind`, or else with a base backup.
 
-use super::facts::{may_rewind, primary_report};
+use super::facts::primary_report;
 use crate::decide::clones::{is_clone_source, request_turn};
 use crate::decide::local::{JobKind, StopMode};
 use crate::decide::{Decision, Input, ReceivedReport, Tree, begin_job, stop, wait_for_job_backoff};
@@ -18,20 +18,40 @@ pub(super) fn rewind(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if failed {
         return clone(input, record, Reason::Diverged, decision);
     }
-    decision.set_state(Role::None, MemberState::Rewinding, Reason::Rewinding);
-    if may_rewind(input, record) {
-        let kind = JobKind::Rewind {
-            from: record.node.clone(),
-            epoch: record.epoch,
-        };
-        begin_job(input, kind, decision);
-    } else {
-        decision.set_state(
-            Role::None,
-            MemberState::Stopped,
-            Reason::WaitingForCheckpoint,
-        );
+    if !may_rewind(input, record) {
+        return await_rewind(input, record, (Role::None, MemberState::Stopped), decision);
     }
+    decision.set_state(Role::None, MemberState::Rewinding, Reason::Rewinding);
+    let kind = JobKind::Rewind {
+        from: record.node.clone(),
+        epoch: record.epoch,
+    };
+    begin_job(input, kind, decision);
+}
+
+/// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names
+/// its old timeline, and `pg_rewind` would find nothing to do.
+pub(super) fn may_rewind(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+    record.opened
+        && primary_report(input, record)
+            .is_some_and(|report| report.checkpointed == Some(record.timeline))
+}
+
+/// Shows why `pg_rewind` cannot run. A checkpoint ends by itself, but a broken link may not.
+pub(super) fn await_rewind(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    (role, state): (Role, MemberState),
+    decision: &mut Decision,
+) {
+    let primary = &record.node;
+    if input.live_report(primary).is_some() {
+        return decision.set_state(role, state, Reason::WaitingForCheckpoint);
+    }
+    decision.set_state(role, state, Reason::NotStreaming);
+    decision.why.detail = Some(format!(
+        "the data needs pg_rewind, but the primary {primary} is unreachable from here"
+    ));
 }
 
 pub(super) fn clone(

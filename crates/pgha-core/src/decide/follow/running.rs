@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use super::facts::{
     check_lineage, configured_upstream, is_loss_journaled, is_receiver_rejected,
-    is_stuck_on_dead_timeline, lacks_required_wal, may_rewind, never_gets_consistent,
-    primary_report,
+    is_stuck_on_dead_timeline, lacks_required_wal, never_gets_consistent, primary_report,
 };
-use super::replace::clone;
+use super::replace::{await_rewind, clone, may_rewind};
 use super::upstream::upstream;
 use crate::Reason;
 use crate::decide::local::{JobKind, StopMode};
@@ -86,10 +85,11 @@ pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mu
             );
         }
         Verdict::Diverged { .. } if !may_rewind(input, record) => {
-            decision.set_state(
-                Role::Replica,
-                MemberState::Fenced,
-                Reason::WaitingForCheckpoint,
+            await_rewind(
+                input,
+                record,
+                (Role::Replica, MemberState::Fenced),
+                decision,
             );
         }
         Verdict::Diverged { .. } | Verdict::Impostor { .. } if !is_loss_journaled(input) => {

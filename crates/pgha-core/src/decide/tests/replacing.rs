@@ -7,7 +7,7 @@ use crate::decide::*;
 use crate::journal::LostRange;
 use crate::operation::{Maintenance, RequestId};
 use crate::report::SlotReport;
-use crate::{Epoch, Lsn, Nonce, StartKind};
+use crate::{Epoch, Lsn, Nonce, Reason, StartKind};
 
 /// n3 serves on timeline 2, has checkpointed there, and is reachable.
 fn behind_n3() -> Scene {
@@ -28,7 +28,7 @@ fn begin_decided_job(scene: &mut Scene) -> JobKind {
     kind
 }
 
-fn rewinding() -> Scene {
+fn diverged() -> Scene {
     let mut scene = behind_n3();
     scene.local.settled = Some(at(1, 0x2000, &[]));
     if let Some(entry) = scene.state.journal.last_mut() {
@@ -38,6 +38,11 @@ fn rewinding() -> Scene {
             is_final: true,
         });
     }
+    scene
+}
+
+fn rewinding() -> Scene {
+    let mut scene = diverged();
     let kind = begin_decided_job(&mut scene);
     assert!(matches!(kind, JobKind::Rewind { .. }), "{kind:?}");
     scene
@@ -298,4 +303,20 @@ fn archived_wal_repairs_only_intact_undiverged_data() {
         doubt(&mut scene);
         assert!(!scene.local.lacks_only_wal(&scene.state), "{number}");
     }
+}
+
+#[test]
+fn a_rewind_that_cannot_begin_names_its_obstacle() {
+    let mut scene = diverged();
+    let primary = scene.peers.get_mut(&name(3)).expect("heard");
+    primary.report.checkpointed = None;
+    let why = scene.decide().why;
+    assert_eq!(why.reason, Some(Reason::WaitingForCheckpoint));
+    scene.peers.remove(&name(3));
+    let why = scene.decide().why;
+    assert_eq!(why.reason, Some(Reason::NotStreaming));
+    assert!(
+        why.detail
+            .is_some_and(|it| it.contains("n3 is unreachable"))
+    );
 }
