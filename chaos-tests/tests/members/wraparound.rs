@@ -46,6 +46,10 @@ async fn the_primary_changes_at_the_wraparound_stop() -> anyhow::Result<()> {
     cluster.restart_stopped()?;
     cluster.wait_healthy(TIMEOUT).await?;
     let (ctl, port) = (cluster.ctl(), with_old_password(cluster.read_write("n3")?));
+    // Until autovacuum has advanced as far as the slot allows, it would lift the stop again.
+    let is_held = "SELECT bool_and(datfrozenxid = catalog_xmin) \
+                   FROM pg_database, pg_replication_slots WHERE slot_name = 'forgotten'";
+    until_value(&port, is_held, &true).await?;
     let session = port.connect(TIMEOUT).await?;
     session
         .run("SET client_min_messages = error; SET synchronous_commit = off")
