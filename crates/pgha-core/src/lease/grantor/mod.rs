@@ -23,16 +23,9 @@ struct Promise {
     /// When the holder counts as silent, unless it renews again. Counted by the lease time in its
     /// renewal, as the holder may not have applied a new one yet.
     silent_at: Mono,
-    claim: Claim,
+    /// Whether the holder had its lease when it sent its last renewal.
+    held: bool,
     release_hash: ReleaseHash,
-}
-
-/// What the holder's last renewal claimed about its lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Claim {
-    Collecting,
-    Held,
-    Lapsed,
 }
 
 /// One voter's promises. `M` names an effective membership (its log id).
@@ -254,15 +247,9 @@ impl<M: PartialEq + Clone> Grantor<M> {
         let mut until = now + renewal.timing.promise();
         let mut silent_at = now + renewal.timing.silent_after();
         let same_epoch = self.promise.as_ref().filter(|it| it.epoch == renewal.epoch);
-        let same_holder = self.promise.as_ref().filter(|it| it.nonce == renewal.nonce);
-        let claim = match same_holder.map(|promise| promise.claim) {
-            _ if renewal.held => Claim::Held,
-            Some(Claim::Held | Claim::Lapsed) => Claim::Lapsed,
-            Some(Claim::Collecting) | None => Claim::Collecting,
-        };
-        // A holder whose renewals arrive but that receives no answers stays suspended. Its renewals
-        // must not delay the failover.
-        if let Some(promise) = same_epoch.filter(|it| [it.claim, claim] == [Claim::Lapsed; 2]) {
+        // A holder that reaches only a minority, or receives no answers, stays without a lease. Its
+        // renewals must not delay the failover.
+        if let Some(promise) = same_epoch.filter(|it| !it.held && !renewal.held) {
             silent_at = promise.silent_at;
         }
         if let Some(promise) = &self.promise {
@@ -277,7 +264,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
             nonce: renewal.nonce,
             until,
             silent_at,
-            claim,
+            held: renewal.held,
             release_hash: renewal.release_hash,
         });
     }

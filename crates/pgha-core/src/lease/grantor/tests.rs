@@ -282,6 +282,18 @@ fn a_holder_that_renews_but_stays_lapsed_counts_as_silent() {
     }
 }
 
+/// This voter may have restarted, and cannot know whether the holder ever had its lease.
+#[test]
+fn a_holder_that_was_never_seen_with_a_lease_counts_as_silent() {
+    let mut grantor = ready();
+    for ms in [0, 900, 1800] {
+        let answer = grantor.renew(Mono::from_millis(ms), &renewal(1, 1));
+        assert_eq!(answer, Answer::Granted);
+    }
+    let silent_at = Mono::ZERO + timing().silent_after();
+    assert_eq!(grantor.silent_at(Epoch(1), timing()), Some(silent_at));
+}
+
 /// A holder renews by the lease time that it began with. Measured against a shorter one that was
 /// set since, it would be revoked between two renewals.
 #[test]
