@@ -6,8 +6,9 @@ use crate::lease::{Deadlines, Gap, Hold, LeaseHolder, LeaseTiming};
 use crate::report::ReleaseNote;
 use crate::{Epoch, Lsn, Mono};
 
-/// The longest time that connections get to recover after an outage of the network.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time that connections get to recover after an outage of the network. A standby that
+/// stays away must still be replaced within the time of P22.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The lease of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
