@@ -7,6 +7,7 @@ use super::links::FAILURE_MEMORY;
 use super::local::STANDBY_LAG_MAX;
 use super::offer::offers_in;
 use super::{Action, Decision, Input, StopMode, Tree, stop};
+use crate::journal::Cause;
 use crate::report::{CommitStall, Finding, MemberReport, MemberState, Offer, OfferKind, Role};
 use crate::settings::{SyncMode, waits_for_replicas};
 use crate::state::PrimaryRecord;
@@ -155,13 +156,17 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
     let local = input.local;
     let is_undecided = local.synchronous.wait.stalled_for < timeout(input) + FAILURE_MEMORY
         || local.health.io_pending() >= DISK_DOUBT;
-    let least = if is_undecided {
-        OfferKind::Ready
-    } else {
-        OfferKind::Urgent
+    // A member that has just failed as primary is the likelier bad end.
+    let entry = input.state.journal.last();
+    let failover = entry.filter(|it| it.awaits_writes && it.cause != Cause::Switchover);
+    let suspect = failover.and_then(|it| it.previous_primary.as_ref());
+    let counts = |offer: &Offer| match offer.kind {
+        OfferKind::AfterShutdown => false,
+        OfferKind::Ready => is_undecided && suspect != Some(&offer.member),
+        OfferKind::Urgent => true,
     };
     let mut offers = input.fresh_reports().flat_map(|it| offers_in(input, it));
-    let may_be_replaced = may_step_down(input) && offers.any(|it| it.kind >= least);
+    let may_be_replaced = may_step_down(input) && offers.any(counts);
     let is_leaving = local.shutting_down || local.stopping.is_some();
     let stays = |name: &MemberName| {
         *name == input.me.name || input.fresh(name).is_some_and(|it| !it.shutting_down)

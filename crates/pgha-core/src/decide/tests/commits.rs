@@ -141,6 +141,18 @@ fn the_last_standbys_stay_while_the_primary_may_be_the_bad_end() {
 }
 
 #[test]
+fn a_failed_primary_is_not_awaited_without_evidence_against_its_successor() {
+    for (offer, expected) in [(OfferKind::Ready, false), (OfferKind::Urgent, true)] {
+        let mut scene = disconnected(250);
+        let entry = scene.state.journal.last_mut().expect("an entry");
+        (entry.cause, entry.previous_primary) = (Cause::HolderRestarted, Some(name(1)));
+        entry.awaits_writes = true;
+        receive_offer(&mut scene, Some(offer));
+        assert_eq!(keeps_standbys(&scene), expected, "{offer:?}");
+    }
+}
+
+#[test]
 fn the_last_standbys_stay_while_the_quorum_shuts_down() {
     let mut scene = disconnected(5_000);
     for (id, expected) in [(1, false), (3, true)] {
