@@ -7,6 +7,7 @@ mod commits;
 mod data;
 mod declared_slots;
 mod detach;
+mod downtime;
 mod elect;
 mod elect_waits;
 mod fetch;

@@ -1,0 +1,124 @@
+//! When a primary last acknowledged commits, by its own account and by that of the others.
+
+use std::time::Duration;
+
+use super::fixtures::{name, report_of};
+use super::handover::handing_over;
+use super::scene::{NOW, Scene};
+use crate::command::Command;
+use crate::decide::*;
+use crate::downtime::{Basis, LastWritable};
+use crate::sync::{Method, SyncSet};
+use crate::Epoch;
+
+#[test]
+fn the_downtime_begins_with_the_last_commit_of_a_drain() {
+    let ago = |seconds| NOW - Duration::from_secs(seconds);
+    let mut scene = Scene::new();
+    scene.state.level = crate::Level::V0_5;
+    scene.local.last_writable = Some(LastWritable {
+        epoch: Epoch(1),
+        at: NOW,
+        basis: Basis::Serving,
+        downtime_ms: None,
+    });
+    for (drain, commit, expected) in [(None, 3, 0), (Some(5), 3, 3), (Some(5), 60, 5)] {
+        scene.local.draining_since = drain.map(ago);
+        scene.local.wal_advanced_at = ago(commit);
+        assert_eq!(
+            scene.own_report().last_writable.map(|it| it.at),
+            Some(ago(expected))
+        );
+    }
+}
+
+#[test]
+fn commits_after_a_stop_request_are_no_downtime() {
+    let (mut scene, requested) = (Scene::new(), NOW - Duration::from_secs(2));
+    scene.state.level = crate::Level::V0_5;
+    scene.local.last_writable = Some(LastWritable {
+        epoch: Epoch(1),
+        at: requested,
+        basis: Basis::Stopped,
+        downtime_ms: None,
+    });
+    scene.local.gate_open = Some(Epoch(1));
+    scene.local.stopping = Some((StopMode::Fast, requested));
+    scene.local.wal_advanced_at = NOW;
+    assert_eq!(scene.own_report().last_writable.map(|it| it.at), Some(NOW));
+    scene.local.wal_advanced_at = NOW + Duration::from_secs(1);
+    let last = scene.own_report().last_writable.map(|it| it.at);
+    assert_eq!(last, Some(requested), "no session is left by then");
+
+    let stalled = requested - Duration::from_secs(1);
+    scene.local.last_writable.as_mut().expect("set").at = stalled;
+    scene.local.wal_advanced_at = NOW;
+    let last = scene.own_report().last_writable.map(|it| it.at);
+    assert_eq!(last, Some(stalled), "one WAL record does not undo a stall");
+}
+
+#[test]
+fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
+    let (mut scene, _) = handing_over();
+    scene.state.level = crate::Level::V0_5;
+    let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
+    scene.local.synchronous.record_start(set, true);
+    scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
+    let returned = Sender {
+        standby: name(3),
+        priority: Some(1),
+        ..Sender::default()
+    };
+    for (senders, expected) in [(vec![], None), (vec![returned], Some(NOW))] {
+        scene.local.record_probe(Probe {
+            at: NOW,
+            senders,
+            ..Probe::default()
+        });
+        assert_eq!(scene.own_report().last_writable.map(|it| it.at), expected);
+    }
+}
+
+#[test]
+fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
+    let mut scene = super::primary::serving_with(Vec::new());
+    scene.state.level = crate::Level::V0_5;
+    let gap = crate::lease::Gap {
+        ended: NOW,
+        length: Duration::from_secs(4),
+    };
+    for opening in [(Some(NOW), None), (None, Some(gap))] {
+        (scene.local.gate_opened_at, scene.local.lease.last_gap) = opening;
+        for (age_ms, basis) in [(10, None), (0, Some(Basis::Serving))] {
+            scene.local.probe.as_mut().expect("it answers").at =
+                NOW - Duration::from_millis(age_ms);
+            assert_eq!(scene.own_report().last_writable.map(|it| it.basis), basis);
+        }
+    }
+}
+
+#[test]
+fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
+    let (epoch, downtime_ms) = (Epoch(1), Some(2000));
+    let mut scene = Scene::new();
+    scene.state.level = crate::Level::V0_5;
+    scene.state.journal[0].awaits_writes = true;
+    scene.promote_n3(false);
+    scene.since.phase = NOW;
+    let expected = Action::Propose(Box::new(Command::Writable {
+        epoch,
+        downtime_ms,
+        routed_ms: None,
+    }));
+    for (basis, is_journaled) in [(Basis::LastContact, false), (Basis::Stopped, true)] {
+        let mut former = report_of(2);
+        former.last_writable = Some(LastWritable {
+            epoch,
+            at: NOW,
+            basis,
+            downtime_ms,
+        });
+        scene.receive(former);
+        assert_eq!(scene.decide().actions.contains(&expected), is_journaled);
+    }
+}
