@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Input, Rationale, ReceivedReport, commits};
+use super::{Decision, Input, Rationale, ReceivedReport, commits};
 use crate::downtime::{Basis, LastWritable};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::MemberState;
@@ -80,6 +80,13 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         basis,
         downtime_ms,
     })
+}
+
+/// Wakes when a silent PostgreSQL counts as stalled. If it exits, its last probe is forgotten.
+pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
+    if let Some(probe) = input.local.gate_open.and(input.local.probe.as_ref()) {
+        decision.wake(input.now, probe.at + STALL_MIN);
+    }
 }
 
 /// Observers report only once the epoch has ended, because their time changes with each contact.

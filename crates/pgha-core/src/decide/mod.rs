@@ -111,6 +111,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         decision.wake(input.now, at);
     }
     links::watch(input, &mut decision);
+    downtime::watch(input, &mut decision);
     plan::plan(input, &mut decision);
     decision
 }

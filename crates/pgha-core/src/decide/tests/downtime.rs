@@ -122,3 +122,10 @@ fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
         assert_eq!(scene.decide().actions.contains(&expected), is_journaled);
     }
 }
+
+#[test]
+fn a_primary_decides_again_when_its_last_probe_expires() {
+    let mut scene = super::primary::serving_with(Vec::new());
+    scene.local.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(1999);
+    assert_eq!(scene.decide().wake_at, NOW + Duration::from_millis(1));
+}
