@@ -27,9 +27,9 @@ pub enum Basis {
     Serving,
     /// It was the primary.
     Stopped,
-    /// The primary reported that it stopped, or its sidecar was seen to exit.
+    /// The primary reported that it stopped for good, or its sidecar was seen to exit.
     SeenStopping,
-    /// The primary was serving at the last contact, and may have continued.
+    /// The primary was running at the last contact, and may have served since.
     LastContact,
     /// The primary kept its lease long after its last report, so its end is unknown.
     Unobserved,

@@ -152,15 +152,19 @@ fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
                 false => (at.unwrap_or(heard), Basis::LastContact),
             }
         }
-        Basis::Stopped => (
-            input.now - peer.sent.age_of(reported.at, input.now),
-            Basis::SeenStopping,
-        ),
+        Basis::Stopped => {
+            let at = input.now - peer.sent.age_of(reported.at, input.now);
+            // A stall or a suspension may have ended since.
+            match peer.report.runs_primary() && peer.refused_at.is_none_or(|at| at >= next_report) {
+                true => (at, Basis::LastContact),
+                false => (at, Basis::SeenStopping),
+            }
+        }
         Basis::SeenStopping | Basis::LastContact | Basis::Unobserved => return None,
     };
-    // Even a primary that reported a stop may have resumed since.
-    let is_unobserved =
-        renewed > Some(next_report + STALL_MIN) && input.state.epoch == reported.epoch;
+    // It kept its lease while reports were missing, so `at` may be too early.
+    let known_until = (next_report + REPORT_INTERVAL_MAX).max(at + STALL_MIN);
+    let is_unobserved = renewed > Some(known_until) && input.state.epoch == reported.epoch;
     let basis = if is_unobserved {
         Basis::Unobserved
     } else {

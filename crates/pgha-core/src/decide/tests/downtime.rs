@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::fixtures::{name, report_of};
 use super::handover::handing_over;
 use super::scene::{NOW, Scene};
+use crate::Epoch;
 use crate::command::Command;
 use crate::decide::*;
-use crate::downtime::{Basis, LastWritable};
+use crate::downtime::{Basis, LastWritable, SendTime};
 use crate::sync::{Method, SyncSet};
-use crate::Epoch;
 
 #[test]
 fn the_downtime_begins_with_the_last_commit_of_a_drain() {
@@ -128,4 +128,34 @@ fn a_primary_decides_again_when_its_last_probe_expires() {
     let mut scene = super::primary::serving_with(Vec::new());
     scene.local.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(1999);
     assert_eq!(scene.decide().wake_at, NOW + Duration::from_millis(1));
+}
+
+#[test]
+fn a_reported_stop_is_certain_only_if_the_primary_cannot_have_resumed() {
+    let ago = |ms| NOW - Duration::from_millis(ms);
+    for (gate_open, heard_ms, expected) in [
+        (None, 0, Basis::SeenStopping),
+        (Some(Epoch(1)), 0, Basis::LastContact),
+        (Some(Epoch(1)), 1500, Basis::Unobserved),
+    ] {
+        let (mut scene, mut primary) = (Scene::new(), report_of(2));
+        primary.gate_open = gate_open;
+        primary.last_writable = Some(LastWritable {
+            epoch: Epoch(1),
+            at: ago(3000),
+            basis: Basis::Stopped,
+            downtime_ms: None,
+        });
+        scene.receive(primary);
+        let peer = scene.peers.get_mut(&name(2)).expect("heard");
+        peer.sent = SendTime::new(None, ago(heard_ms), ago(heard_ms));
+        scene.local.grant = LocalGrant {
+            epoch: Epoch(1),
+            silent_at: Some(NOW + scene.state.settings.lease().silent_after()),
+            promised: true,
+            ..LocalGrant::default()
+        };
+        let seen = scene.last_writable().map(|it| (it.at, it.basis));
+        assert_eq!(seen, Some((ago(3000), expected)));
+    }
 }

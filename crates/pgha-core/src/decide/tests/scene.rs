@@ -166,6 +166,11 @@ impl Scene {
         commits_finding(&self.input(&self.fresh()))
     }
 
+    /// What this member knows of the last commit, even if it does not report that.
+    pub(super) fn last_writable(&self) -> Option<crate::downtime::LastWritable> {
+        last_writable(&self.input(&self.fresh()), &self.decide().why)
+    }
+
     /// What this member reports.
     pub(super) fn own_report(&self) -> MemberReport {
         report(&self.input(&self.fresh()), &Rationale::default()).expect("a member")
