@@ -17,8 +17,6 @@ use crate::{Level, MemberName, Reason};
 const RELAY_MARGIN: Duration = Duration::from_millis(500);
 /// A test write that takes longer may be the start of a hang.
 const DISK_DOUBT: Duration = Duration::from_millis(500);
-/// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
-const STORE_STALL_MIN: Duration = Duration::from_secs(1);
 /// How long a primary serves before it steps down, indexed by the number of consecutive epochs that
 /// ended for the same reason. The cause may follow the clients from one primary to the next.
 const STEP_DOWN_BACKOFF: [Duration; 4] = [
@@ -31,11 +29,6 @@ const STEP_DOWN_BACKOFF: [Duration; 4] = [
 /// See [`STEP_DOWN_BACKOFF`].
 pub(super) fn step_down_backoff(in_a_row: usize) -> Duration {
     STEP_DOWN_BACKOFF[in_a_row.min(STEP_DOWN_BACKOFF.len() - 1)]
-}
-
-/// See [`crate::health::HealthReport::store_stalls`].
-pub(super) fn store_stalls(input: &Input<'_>) -> bool {
-    input.local.store_fsync >= STORE_STALL_MIN + input.local.latency
 }
 
 /// After this time a stall counts as blocked commits. The failed tests of an outage that has ended
@@ -171,7 +164,7 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
     let stays = |name: &MemberName| {
         *name == input.me.name || input.fresh(name).is_some_and(|it| !it.shutting_down)
     };
-    !may_be_replaced && !is_leaving && !store_stalls(input) && input.is_quorum(stays)
+    !may_be_replaced && !is_leaving && !input.store_stalls() && input.is_quorum(stays)
 }
 
 /// The problem to show while this primary's commits are blocked, with the cause.
@@ -196,7 +189,7 @@ pub fn commits_finding(input: &Input<'_>) -> Option<Finding> {
             ),
             format!("end the long queries or resume replay on {late}"),
         )
-    } else if store_stalls(input) {
+    } else if input.store_stalls() {
         (
             format!(
                 "they wait for {late}, and {me} cannot change its standbys because its Raft store hangs"

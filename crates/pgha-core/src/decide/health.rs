@@ -197,7 +197,7 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
         disk: health.disk(),
         logins_fail: health.logins_fail() || local.down_for_logins,
         advances: becoming_primary(input).is_some_and(advances) || handover::is_advancing(input),
-        store_stalls: commits::store_stalls(input),
+        store_stalls: input.store_stalls(),
         is_late: local
             .probe
             .as_ref()

@@ -14,6 +14,8 @@ use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonc
 
 /// A member that has been silent for this long counts as dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
+const STORE_STALL_MIN: Duration = Duration::from_secs(1);
 /// Members notice within this time of each other that one has failed or returned. A difference that
 /// lasts longer is a broken link.
 const CONTACT_MARGIN: Duration = Duration::from_secs(1);
@@ -95,6 +97,11 @@ impl<'a> Input<'a> {
         };
         let members = self.state.members.keys();
         members.filter(is_unreached).cloned().collect()
+    }
+
+    /// See [`crate::health::HealthReport::store_stalls`].
+    pub(super) fn store_stalls(&self) -> bool {
+        self.local.store_fsync >= STORE_STALL_MIN + self.local.latency
     }
 
     /// When this voter reports the holder as silent, unless a renewal arrives.
