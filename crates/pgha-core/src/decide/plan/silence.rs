@@ -41,9 +41,7 @@ fn wait_for_refused_primary(
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) -> bool {
-    let holder = reports
-        .fresh(&record.node)
-        .filter(|it| it.reason == Some(Reason::Suspended) || it.gate_open == Some(record.epoch));
+    let holder = reports.fresh(&record.node).filter(|it| it.runs_primary());
     let links = holder.and_then(|it| it.links.as_ref());
     let is_connected = links.is_some_and(|links| input.is_quorum(|it| links.is_mutual(it)));
     let until = input
