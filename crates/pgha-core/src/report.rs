@@ -1,8 +1,10 @@
 //! What a member reports to the others about itself.
 
+mod election;
 mod evidence;
 mod facts;
 mod links;
+mod replication;
 mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +17,7 @@ use crate::downtime::LastWritable;
 use crate::free_space::FreeSpace;
 use crate::health::{DiskState, HealthReport};
 use crate::integrity::Integrity;
-use crate::journal::{LostRange, TimedStep};
-use crate::lineage::Position;
+use crate::journal::LostRange;
 use crate::major_upgrade::ShadowReport;
 use crate::operation::SlotMade;
 use crate::profile::Readiness;
@@ -25,123 +26,15 @@ use crate::{
     SourceStatus, StoreId, SystemIdentifier, TimelineId,
 };
 
+pub use election::{Fetch, GrantReport, ReleaseNote, WalPosition};
 pub use evidence::{OperationEvidence, Processes};
 pub use facts::{
     BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
     PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
 };
 pub use links::{CommitStall, Links, Offer, OfferKind, Port};
+pub use replication::{SlotReport, Standbys};
 pub use states::{MemberState, ReadStatus, Role, state_label};
-
-/// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WalPosition {
-    /// The epoch that the Revoke began, adopted on disk.
-    pub epoch: Epoch,
-    /// Raft index of the Revoke.
-    pub index: u64,
-    /// What the data directory holds.
-    pub position: Position,
-    /// Whether it was the primary of the epoch that ended, with nothing lost.
-    pub former_primary: bool,
-    /// Whether its PostgreSQL is running. A former primary can then continue without a restart.
-    pub running: bool,
-    /// WAL to replay at a restart, in bytes, where known.
-    pub redo_bytes: Option<u64>,
-    /// Whether the end of WAL was read from the files. If so for a former primary, any member with
-    /// as much WAL has everything.
-    #[serde(default)]
-    pub end_is_exact: bool,
-    /// A former primary that is back after a planned stop. It is preferred, because only it has the
-    /// rows of unlogged tables.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stopped_cleanly: bool,
-}
-
-/// What a member knows about the lease as a voter.
-#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct GrantReport {
-    /// The epoch that this is about.
-    pub epoch: Epoch,
-    /// The voter has received no renewal within the failover timeout.
-    pub silent: bool,
-    /// The holder proved that no process of its epoch is left.
-    pub released: Option<ReleaseNote>,
-    /// The highest flush position that the holder reported.
-    pub flush_lsn: Option<Lsn>,
-    /// Whether `flush_lsn` covers everything that the holder ever reported to this voter. If so and
-    /// it is absent, the voter never granted the epoch.
-    #[serde(default)]
-    pub remembers: bool,
-    /// Whether this voter's newest grant is for the epoch, lapsed or not.
-    #[serde(default)]
-    pub promised: bool,
-}
-
-/// The details of a release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseNote {
-    /// What made the holder stop.
-    pub why: String,
-    /// End of WAL of a clean shutdown.
-    pub shutdown_lsn: Option<Lsn>,
-    /// The timings of the steps `seen`, `fenced` and `released`.
-    pub steps: Vec<TimedStep>,
-}
-
-/// A physical replication slot on the primary.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotReport {
-    /// Its name.
-    pub name: String,
-    /// The oldest WAL that it keeps; absent where it keeps none.
-    pub restart_lsn: Option<Lsn>,
-    /// WAL that it needs was removed.
-    pub lost: bool,
-}
-
-/// A request from the Raft leader that a candidate fetch WAL from another member before its
-/// promotion.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetch {
-    /// Raft index of the Revoke.
-    pub index: u64,
-    /// The member that fetches.
-    pub member: MemberName,
-    /// The member that has the WAL but must not become primary.
-    pub from: MemberName,
-}
-
-/// What a primary reports of its standbys.
-#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Standbys {
-    /// The change of the synchronous set that the primary has applied
-    /// ([`crate::state::Synchronous::index`]), once the new set's standbys have all earlier WAL.
-    pub done: Option<u64>,
-    /// The standbys that keep up.
-    #[serde(rename = "level")]
-    pub caught_up: BTreeSet<MemberName>,
-    /// The standbys whose walsender streams. Absent below feature level 10.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub connected: Option<BTreeSet<MemberName>>,
-    /// How many commits of this epoch it has seen whose wait for standbys was cancelled.
-    #[serde(skip_serializing_if = "crate::member::is_zero")]
-    pub unconfirmed: u64,
-    /// The server-wide `synchronous_commit` that PostgreSQL runs with. Absent until it has been
-    /// read, and before release 0.5.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub synchronous_commit: Option<String>,
-    /// The time of the journal's last step, if the gate opened only after the opening was committed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub routed_ms: Option<u64>,
-    /// Set while commits do not complete.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub stall: Option<CommitStall>,
-    /// The roles and databases whose default `synchronous_commit` waits for no standby.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub opted_out: Option<String>,
-}
 
 /// Everything that a member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

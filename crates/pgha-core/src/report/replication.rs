@@ -1,0 +1,50 @@
+//! The parts of a report about a member's standbys and their slots.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::links::CommitStall;
+use crate::{Lsn, MemberName};
+
+/// A physical replication slot on the primary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotReport {
+    /// Its name.
+    pub name: String,
+    /// The oldest WAL that it keeps; absent where it keeps none.
+    pub restart_lsn: Option<Lsn>,
+    /// WAL that it needs was removed.
+    pub lost: bool,
+}
+
+/// What a primary reports of its standbys.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standbys {
+    /// The change of the synchronous set that the primary has applied
+    /// ([`crate::state::Synchronous::index`]), once the new set's standbys have all earlier WAL.
+    pub done: Option<u64>,
+    /// The standbys that keep up.
+    #[serde(rename = "level")]
+    pub caught_up: BTreeSet<MemberName>,
+    /// The standbys whose walsender streams. Absent below feature level 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connected: Option<BTreeSet<MemberName>>,
+    /// How many commits of this epoch it has seen whose wait for standbys was cancelled.
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub unconfirmed: u64,
+    /// The server-wide `synchronous_commit` that PostgreSQL runs with. Absent until it has been
+    /// read, and before release 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub synchronous_commit: Option<String>,
+    /// The time of the journal's last step, if the gate opened only after the opening was committed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routed_ms: Option<u64>,
+    /// Set while commits do not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall: Option<CommitStall>,
+    /// The roles and databases whose default `synchronous_commit` waits for no standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opted_out: Option<String>,
+}
