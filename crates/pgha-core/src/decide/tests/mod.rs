@@ -40,4 +40,5 @@ mod slots;
 mod standby_cluster;
 mod suspension;
 mod synchronous;
+mod synchronous_election;
 mod upstream;
