@@ -139,6 +139,13 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
     assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
     links_of_n3(&mut scene).failing = [(name(2), Port::Raft)].into();
     assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+
+    // The whole network was down.
+    let failures = &mut scene.local.failed_connections;
+    failures.insert((name(3), Port::Raft), NOW);
+    let failing = &mut links_of_n3(&mut scene).failing;
+    failing.insert((name(1), Port::Raft));
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
 }
 
 #[test]
