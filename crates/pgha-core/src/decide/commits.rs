@@ -147,6 +147,10 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
         return true;
     }
     let local = input.local;
+    // After an outage, the standbys and their offers may be on their way.
+    if local.lease.is_interrupted(input.now) {
+        return false;
+    }
     let is_undecided = local.synchronous.wait.stalled_for < timeout(input) + FAILURE_MEMORY
         || local.health.io_pending() >= DISK_DOUBT;
     // A member that has just failed as primary is the likelier bad end.

@@ -153,6 +153,18 @@ fn a_failed_primary_is_not_awaited_without_evidence_against_its_successor() {
 }
 
 #[test]
+fn the_last_standbys_stay_after_an_outage_of_the_primary() {
+    for (ago_ms, expected) in [(3_999, true), (4_000, false)] {
+        let mut scene = disconnected(250);
+        scene.local.lease.last_gap = Some(crate::lease::Gap {
+            ended: NOW - Duration::from_millis(ago_ms),
+            length: Duration::from_secs(20),
+        });
+        assert_eq!(keeps_standbys(&scene), expected);
+    }
+}
+
+#[test]
 fn the_last_standbys_stay_while_the_quorum_shuts_down() {
     let mut scene = disconnected(5_000);
     for (id, expected) in [(1, false), (3, true)] {
