@@ -91,6 +91,7 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     // for this one.
     let is_open = input.local.gate_open == Some(input.state.epoch);
     Some(Standbys {
+        as_of: input.state.synchronous.as_ref().map(|it| it.index),
         done: done.map(|synchronous| synchronous.index),
         caught_up: standbys_to_wait_for(input, probe),
         connected: (input.state.level >= Level::V0_5).then(|| local.connected(probe)),

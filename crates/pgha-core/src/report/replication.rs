@@ -22,6 +22,10 @@ pub struct SlotReport {
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standbys {
+    /// The newest change of the synchronous set that the primary knew of when it reported this.
+    /// Absent before release 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<u64>,
     /// The change of the synchronous set that the primary has applied
     /// ([`crate::state::Synchronous::index`]), once the new set's standbys have all earlier WAL.
     pub done: Option<u64>,

@@ -28,10 +28,15 @@ pub(super) fn reconcile(
     let Some(standbys) = holder.and_then(|report| report.standbys.as_ref()) else {
         return;
     };
+    // A member that was frozen reads old reports first.
+    let index = input.state.synchronous.as_ref().map(|it| it.index);
+    if standbys.as_of.is_some() && standbys.as_of < index {
+        return;
+    }
     if let Some(step) = plan_step(input, reports, record, standbys, decision) {
         let change = Synchronize {
             epoch: record.epoch,
-            from: input.state.synchronous.as_ref().map(|s| s.index),
+            from: index,
             step,
             at: input.fresh.at.clone(),
         };

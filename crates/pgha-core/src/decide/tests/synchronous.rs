@@ -85,6 +85,17 @@ fn the_set_follows_the_standbys_that_keep_up() {
 }
 
 #[test]
+fn a_report_from_before_the_last_step_drops_no_standby() {
+    let mut scene = synchronous(SyncMode::Sync);
+    report_caught_up(&mut scene, &[], None);
+    for (as_of, drops) in [(scene.index - 1, false), (scene.index, true)] {
+        let report = &mut scene.peers.get_mut(&name(2)).expect("heard").report;
+        report.standbys.as_mut().expect("set").as_of = Some(as_of);
+        assert_eq!(proposed(&scene).is_some(), drops);
+    }
+}
+
+#[test]
 fn a_step_whose_standby_left_is_replaced() {
     let mut scene = synchronous(SyncMode::Sync);
     apply_step(&mut scene, SyncStep::To(set(&[3], 1)));
