@@ -44,7 +44,8 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     {
         own.at = own.at.max(local.wal_advanced_at);
     }
-    for seen in input.peers.values().filter_map(|it| observe(input, it)) {
+    let observed = input.peers.values().filter_map(|it| observe(input, it));
+    for seen in unreported(input, last).into_iter().chain(observed) {
         let is_kept = |known: LastWritable| {
             let is_same = known.epoch == seen.epoch
                 && (known.at - JITTER..known.at + JITTER).contains(&seen.at);
@@ -134,13 +135,10 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
 /// What the report of a current or former primary shows, on this member's clock.
 fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
     let reported = peer.report.last_writable?;
-    let (grant, heard) = (&input.local.grant, peer.sent.local);
+    let heard = peer.sent.local;
     let next_report = heard + REPORT_INTERVAL_MAX;
     // Renewals are more frequent than reports.
-    let renewed = grant
-        .silent_at
-        .filter(|_| grant.promised && grant.epoch == reported.epoch);
-    let renewed = renewed.map(|at| at - input.state.settings.lease().silent_after());
+    let renewed = renewed_at(input, reported.epoch);
     let (at, basis) = match reported.basis {
         Basis::Serving => {
             let known = input.local.last_writable.map(|it| it.at);
@@ -177,6 +175,30 @@ fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
         downtime_ms: None,
         ..reported
     })
+}
+
+/// A primary that has kept its lease for long without a report may have begun to serve.
+fn unreported(input: &Input<'_>, last: Option<LastWritable>) -> Option<LastWritable> {
+    let record = input.state.primary()?;
+    let heard = input.peers.get(&record.node).map(|it| it.sent.local);
+    let at = heard.unwrap_or_default().max(input.since.phase);
+    let is_unreported = record.node != input.me.name
+        && last.is_none_or(|it| it.epoch < record.epoch)
+        && renewed_at(input, record.epoch) > Some(at + STALL_MIN);
+    is_unreported.then_some(LastWritable {
+        epoch: record.epoch,
+        at,
+        basis: Basis::Unobserved,
+        downtime_ms: None,
+    })
+}
+
+/// When this member last renewed the lease of `epoch`.
+fn renewed_at(input: &Input<'_>, epoch: Epoch) -> Option<Mono> {
+    let grant = &input.local.grant;
+    let silent_at = grant.silent_at?;
+    (grant.promised && grant.epoch == epoch)
+        .then(|| silent_at - input.state.settings.lease().silent_after())
 }
 
 /// For how long no primary before that of `epoch` has acknowledged commits, if that is known.

@@ -149,13 +149,28 @@ fn a_reported_stop_is_certain_only_if_the_primary_cannot_have_resumed() {
         scene.receive(primary);
         let peer = scene.peers.get_mut(&name(2)).expect("heard");
         peer.sent = SendTime::new(None, ago(heard_ms), ago(heard_ms));
-        scene.local.grant = LocalGrant {
-            epoch: Epoch(1),
-            silent_at: Some(NOW + scene.state.settings.lease().silent_after()),
-            promised: true,
-            ..LocalGrant::default()
-        };
+        renew(&mut scene);
         let seen = scene.last_writable().map(|it| (it.at, it.basis));
         assert_eq!(seen, Some((ago(3000), expected)));
     }
+}
+
+#[test]
+fn a_primary_that_renews_but_never_reports_may_have_served() {
+    for (named_ms, expected) in [(2000, None), (2001, Some(Basis::Unobserved))] {
+        let mut scene = Scene::new();
+        scene.since.phase = NOW - Duration::from_millis(named_ms);
+        renew(&mut scene);
+        assert_eq!(scene.last_writable().map(|it| it.basis), expected);
+    }
+}
+
+/// The primary of epoch 1 has just renewed its lease here.
+fn renew(scene: &mut Scene) {
+    scene.local.grant = LocalGrant {
+        epoch: Epoch(1),
+        silent_at: Some(NOW + scene.state.settings.lease().silent_after()),
+        promised: true,
+        ..LocalGrant::default()
+    };
 }
