@@ -231,5 +231,6 @@ fn is_recovering(world: &World, node: usize) -> bool {
     let n = &world.nodes[node];
     let is_stopping = n.sidecar.as_ref().is_some_and(|it| it.local.shutting_down)
         || n.postgres.as_ref().is_some_and(|it| it.stopping.is_some());
-    is_starting(world, node) || is_stopping || n.disk.marker
+    let needs_clone = n.disk.marker || (n.kind == MemberKind::Data && n.disk.data.is_none());
+    is_starting(world, node) || is_stopping || needs_clone
 }
