@@ -50,6 +50,7 @@ impl World {
             recovery_end: None,
             stopping: None,
             hung: false,
+            hangs_in_shutdown: false,
             replayed: None,
             blocks_at_fork: false,
             ignores_probes: false,
@@ -142,7 +143,12 @@ impl World {
             StopMode::Fast | StopMode::Immediate if hung => return,
             StopMode::Immediate if self.fault_chance(4) => self.random_delay(1000, 3000),
             StopMode::Immediate => self.random_delay(8, 40),
-            StopMode::Fast if self.fault_chance(8) => self.random_delay(2000, 9000),
+            StopMode::Fast if self.fault_chance(8) => {
+                if let Some(postgres) = &mut self.nodes[node].postgres {
+                    postgres.hangs_in_shutdown = true;
+                }
+                self.random_delay(2000, 9000)
+            }
             StopMode::Fast => self.random_delay(20, 200),
         };
         let exit = NodeEvent::PostgresExits(id, mode, why.to_owned());

@@ -34,6 +34,8 @@ pub struct Postgres {
     pub stopping: Option<StopMode>,
     /// It answers no query, and exits only when killed.
     pub hung: bool,
+    /// Its fast shutdown makes no progress for seconds.
+    pub hangs_in_shutdown: bool,
     /// The number of records after which a query blocks replay.
     pub replayed: Option<usize>,
     /// Replay will wait for a reader where the next timeline begins.

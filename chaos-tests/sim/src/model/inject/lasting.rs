@@ -93,8 +93,10 @@ impl World {
         let mut has_hang = false;
         for n in &mut self.nodes {
             n.disk_hangs = n.disk_stalls;
-            has_hang |=
-                n.disk_hangs || n.data_disk_stalls || n.postgres.as_ref().is_some_and(|it| it.hung);
+            let postgres = n.postgres.as_ref();
+            has_hang |= n.disk_hangs
+                || n.data_disk_stalls
+                || postgres.is_some_and(|it| it.hung || it.hangs_in_shutdown);
         }
         if let Some(lasting) = &mut self.lasting {
             (lasting.has_hang, lasting.is_shutdown) = (has_hang, is_shutdown);
