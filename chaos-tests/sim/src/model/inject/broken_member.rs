@@ -104,7 +104,9 @@ impl World {
             Some(record) => !record.opened,
             None => n.sidecar.is_none(),
         };
-        if undecided || n.wipe_pending {
+        // A canceled restore is about to be swapped back for data that may have diverged.
+        let is_restored = n.disk.data.as_ref().is_some_and(|it| it.is_restored);
+        if undecided || n.wipe_pending || is_restored {
             return false;
         }
         self.is_proven_in_history(node)
