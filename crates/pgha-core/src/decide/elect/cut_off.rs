@@ -44,7 +44,7 @@ pub(super) fn reason(
     let mut contacts = contacts.filter(|(other, _)| input.fresh(other).is_some());
     let is_steady =
         contacts.any(|(_, it)| input.now >= it.since + RECONNECT_MARGIN + input.local.latency);
-    let is_blamed = |ports| is_blamed(input, reports, name, ports);
+    let is_blamed = |ports| is_blamed(reports, name, ports);
     let is_synchronous = input.state.guaranteed_sets().is_some();
     if is_steady && !input.is_quorum(|it| links.is_mutual(it)) {
         Some("it is not in contact with a quorum")
@@ -64,11 +64,20 @@ pub(super) fn reason(
     }
 }
 
+/// Whether `name` sends no reports, and test connections show that it is the bad end.
+pub(super) fn is_unreachable(reports: &Reports<'_>, name: &MemberName) -> bool {
+    reports.fresh(name).is_none() && is_blamed(reports, name, &[Port::Raft])
+}
+
 /// Whether two members fail to connect to `name`, but both reach another data member. Tests that
 /// failed in a shared outage blame nobody (P15).
-fn is_blamed(input: &Input<'_>, reports: &Reports<'_>, name: &MemberName, ports: &[Port]) -> bool {
+fn is_blamed(reports: &Reports<'_>, name: &MemberName, ports: &[Port]) -> bool {
     let fails = |it: &&MemberReport| ports.iter().any(|port| it.cannot_connect(name, *port));
-    let mut others = input.state.data_members().filter(|(it, _)| *it != name);
+    let mut others = reports
+        .input
+        .state
+        .data_members()
+        .filter(|(it, _)| *it != name);
     others.any(|(other, _)| {
         let reaches = |it: &&MemberReport| !it.cannot_connect(other, Port::Raft);
         reports.all_fresh().filter(fails).filter(reaches).count() >= 2

@@ -227,7 +227,7 @@ fn wait_for_reports(
         !lag::known_end(reports, revoked).is_certain && reports.has_voter_in_old_epoch();
     let target_missing = revoked
         .requested_target()
-        .is_some_and(|target| !reported(target));
+        .is_some_and(|target| !reported(target) && !cut_off::is_unreachable(reports, target));
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover;
     let takes_over = |c: &Candidate<'_>| {
         !c.wal_position.former_primary && lag::is_complete(input, reports, revoked, c)

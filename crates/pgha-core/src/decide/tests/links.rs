@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
 use super::synchronous::synchronous;
+use crate::journal::Cause;
 use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
 use crate::settings::SyncMode;
 use crate::{Level, Lsn, Reason, StartKind};
@@ -146,6 +147,22 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
     let failing = &mut links_of_n3(&mut scene).failing;
     failing.insert((name(1), Port::Raft));
     assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
+}
+
+#[test]
+fn an_election_does_not_wait_for_a_target_that_no_member_reaches() {
+    let mut scene = cluster(SyncMode::Sync);
+    scene.revoke(Cause::OperatorFailover {
+        target: name(2),
+        allow_data_loss: false,
+    });
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    scene.since.phase = NOW - Duration::from_secs(1);
+    let port = (name(2), Port::Raft);
+    scene.local.failed_connections.insert(port.clone(), NOW);
+    assert_eq!(scene.elected(), None);
+    links_of_n3(&mut scene).failing = [port].into();
+    assert!(scene.elected().is_some());
 }
 
 #[test]
