@@ -109,7 +109,9 @@ impl Checkers {
         let [core] = &lasting.cores[..] else {
             return false;
         };
-        let is_ready = |node: &usize| world.is_in_history(*node) && !is_starting(world, *node);
+        let stays = |node| lasting.is_shutdown || !is_shutting_down(world, node);
+        let is_ready =
+            |node: &usize| world.is_in_history(*node) && !is_starting(world, *node) && stays(*node);
         core.len() + 1 == world.nodes.len()
             && core.iter().all(is_ready)
             && can_replicate(world, core)
@@ -226,10 +228,15 @@ fn is_starting(world: &World, node: usize) -> bool {
         || n.postgres.as_ref().is_some_and(|it| !it.ready)
 }
 
+fn is_shutting_down(world: &World, node: usize) -> bool {
+    let sidecar = world.nodes[node].sidecar.as_ref();
+    sidecar.is_some_and(|it| it.local.shutting_down)
+}
+
 /// Whether `node` does not count as healthy yet, because it restarts or copies data.
 fn is_recovering(world: &World, node: usize) -> bool {
     let n = &world.nodes[node];
-    let is_stopping = n.sidecar.as_ref().is_some_and(|it| it.local.shutting_down)
+    let is_stopping = is_shutting_down(world, node)
         || n.postgres.as_ref().is_some_and(|it| it.stopping.is_some());
     let needs_clone = n.disk.marker || (n.kind == MemberKind::Data && n.disk.data.is_none());
     is_starting(world, node) || is_stopping || needs_clone
