@@ -127,7 +127,7 @@ async fn run_phases(
         never = monitor::poll_doctor(world) => match never {},
         never = monitor::supervise(world) => match never {},
     }
-    clients.stop_writers().await?;
+    clients.stop_writers(world).await?;
     let present = recovery::wait_converged(world).await?;
     let rows = clients.ledger.lock().clone();
     let last = rows.iter().filter(|row| present.contains(&row.key()));

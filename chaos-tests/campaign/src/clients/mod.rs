@@ -148,13 +148,19 @@ impl Clients {
     }
 
     /// Stops the writers after their current rows. The consumers continue.
-    pub(crate) async fn stop_writers(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop_writers(&mut self, world: &World<'_>) -> anyhow::Result<()> {
         self.heavy_load = None;
         self.stop.send_replace(true);
         while let Some(ended) = self.writers.join_next().await {
             ended?;
         }
-        Ok(())
+        // TCP may still deliver an INSERT whose writer has long given up.
+        let refuse = "CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql \
+                          AS $$BEGIN RAISE 'the writers have stopped'; END$$; \
+                      DROP TRIGGER IF EXISTS stopped ON pgha_load; \
+                      CREATE TRIGGER stopped BEFORE INSERT ON pgha_load FOR EACH ROW \
+                          WHEN (NEW.writer > 0) EXECUTE FUNCTION refuse()";
+        world.execute(refuse).await
     }
 }
 
