@@ -9,7 +9,7 @@ use pgha_node::context::Node;
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing_since, gap};
 
-use crate::ownership::Archiving;
+use crate::repository::ownership::Archiving;
 use crate::{BackupState, Backups, now, time};
 
 /// A claim to the repository takes less than this.

@@ -9,36 +9,18 @@
     reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
-mod accept;
-mod archive;
 mod archive_command;
-mod archived_wal;
 mod clone;
-mod cluster_file;
-mod continuity;
-mod create;
-mod fetch;
 mod findings;
-mod history;
-mod in_place;
 mod list;
-mod ownership;
-mod pitr_target;
 mod receive;
 mod recovery;
-#[cfg(test)]
-mod released;
-mod remote;
-mod replay;
 mod repository;
+mod requests;
 mod restore;
-mod restore_test;
-mod scheduler;
+mod schedule;
 mod service;
 mod sql;
-mod stored_settings;
-mod timeline;
-mod windows;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
@@ -60,16 +42,19 @@ use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use archive::Archive;
-use ownership::{Archiving, Owner};
 use recovery::RecoveryInstance;
-use windows::{Coverage, ScanCache};
+use repository::archive::Archive;
+use repository::ownership::{self, Archiving, Owner};
+use repository::windows::{self, Coverage, ScanCache};
+use repository::{check, remote};
+use restore::preview;
+use schedule::restore_test;
 
 pub use archive_command::{ArchiveArgs, main as archive};
 pub use clone::{catch_up, repository_cloner};
 pub use receive::{ReceiveArgs, main as receive};
-pub use remote::{RemoteArgs, main as connect_remote};
-pub use restore::{RestoreArgs, main as restore};
+pub use repository::remote::{RemoteArgs, main as connect_remote};
+pub use restore::new_cluster::{RestoreArgs, main as restore};
 pub use service::BackupService;
 
 const BACKUP_RUNNING: &str = "a backup is running";
@@ -190,7 +175,7 @@ impl Backups {
         };
         let backup_state = BackupState {
             restore_test: restore_test::load_last_result(&own.directory),
-            restored: in_place::load_record(&own.directory).map(|note| note.restored()),
+            restored: preview::load_record(&own.directory).map(|note| note.restored()),
             credentials: own.credentials.clone(),
             ..BackupState::default()
         };
@@ -334,15 +319,15 @@ impl Backups {
         }
         let result = result.and_then(|stanza| {
             let finding = stanza.error.clone();
-            match finding.or_else(|| repository::foreign_cluster_error(self, &stanza)) {
+            match finding.or_else(|| check::foreign_cluster_error(self, &stanza)) {
                 Some(finding) => Err(finding),
                 None => Ok(stanza),
             }
         });
-        let result = result.map_err(|why| repository::with_hint(self, why));
+        let result = result.map_err(|why| check::with_hint(self, why));
         let mut backup_state = self.state();
         backup_state.read_error = match &result {
-            Ok(stanza) if !stanza.exists => repository::lost_repository_error(self),
+            Ok(stanza) if !stanza.exists => check::lost_repository_error(self),
             Ok(_) => None,
             Err(why) => Some(why.clone()),
         };
@@ -505,11 +490,11 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
         );
         node.supervise(
             "backup repository",
-            repository::watch(Arc::clone(node), Arc::clone(backups)),
+            check::watch(Arc::clone(node), Arc::clone(backups)),
         );
         node.supervise(
             "backup scheduler",
-            scheduler::run(Arc::clone(node), Arc::clone(backups)),
+            schedule::run(Arc::clone(node), Arc::clone(backups)),
         );
     }
     Ok(())

@@ -9,9 +9,10 @@ use pgha_pgbackrest::{Backup, Stanza};
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use crate::ownership::wait_until_archiving;
-use crate::windows::{self, ScanCache, Window};
-use crate::{Backups, BoxedProgressFn, POLL_INTERVAL, REPOSITORY_TIMEOUT, repository};
+use crate::repository::check;
+use crate::repository::ownership::wait_until_archiving;
+use crate::repository::windows::{self, ScanCache, Window};
+use crate::{Backups, BoxedProgressFn, POLL_INTERVAL, REPOSITORY_TIMEOUT};
 
 /// How long a check waits for the backup that follows a gap.
 const GAP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -128,8 +129,8 @@ pub(crate) async fn check(
 ) -> Result<String, String> {
     // A repository that was just repaired may lack the cluster's stanza.
     if !backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
-        repository::lost_repository_error(backups).map_or(Ok(()), Err)?;
-        repository::create_stanza(backups).await?;
+        check::lost_repository_error(backups).map_or(Ok(()), Err)?;
+        check::create_stanza(backups).await?;
     }
     backups.repository_changed.notify_one();
     wait_until_archiving(node, backups, is_operator).await?;

@@ -22,9 +22,14 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::create::{self, RemotePrimary};
-use crate::ownership::{update_record, wait_until_archiving};
-use crate::{Backups, BoxedProgressFn, accept, in_place, list, remote, repository, restore_test};
+use crate::repository::check;
+use crate::repository::ownership::{update_record, wait_until_archiving};
+use crate::repository::remote;
+use crate::restore::accept;
+use crate::restore::preview;
+use crate::schedule::create::{self, RemotePrimary};
+use crate::schedule::restore_test;
+use crate::{Backups, BoxedProgressFn, list};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -161,7 +166,7 @@ async fn run(
     match (what, request.primary.zip(request.primary_data_dir)) {
         (What::Backup, None) => {
             let job = backups.queue_backup(&on_progress).await;
-            repository::ensure_stanza(&backups, &on_progress).await?;
+            check::ensure_stanza(&backups, &on_progress).await?;
             if request.resume_expiry {
                 wait_until_archiving(&node, &backups, true).await?;
                 update_record(&node, &backups, |record| record.keeps_other_history = false).await?;
@@ -188,8 +193,8 @@ async fn run(
             Ok(text)
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
-        (What::Place, _) => in_place::compat::place_restore(&node, &backups).await,
-        (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
+        (What::Place, _) => preview::compat::place_restore(&node, &backups).await,
+        (What::GiveUp, _) => preview::cancel_restore(&node, &backups).await,
         (What::Restore | What::Accept | What::Unspecified, _) => {
             Err("this member does not recognize the requested backup operation".to_owned())
         }
@@ -267,12 +272,12 @@ impl Backup for BackupService {
             }
             let is_delegated = request.primary.is_some();
             let swaps_data = request.what() == What::Place
-                || (request.what() == What::GiveUp && in_place::compat::is_placed(&backups));
+                || (request.what() == What::GiveUp && preview::compat::is_placed(&backups));
             let accepted = format!("{} accepted the request", node.config.name);
             let work = async {
                 match request.what() {
                     What::Restore => {
-                        in_place::stage_restore(&node, &backups, &request, on_progress).await
+                        preview::stage_restore(&node, &backups, &request, on_progress).await
                     }
                     _ => run(node, backups, request, on_progress).await.into(),
                 }
@@ -292,7 +297,7 @@ impl Backup for BackupService {
                 outcome
             };
             if swaps_data && outcome.kind == OutcomeKind::Done {
-                in_place::compat::restart_sidecar();
+                preview::compat::restart_sidecar();
             }
         });
         Ok(progress_response(receiver))

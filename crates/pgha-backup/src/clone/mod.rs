@@ -26,10 +26,10 @@ use pgha_postgres::job::install_clone;
 use pgha_postgres::private_processes::kill_processes_in;
 use tokio::time::{Instant, sleep};
 
-use crate::archived_wal::ArchivedWal;
-use crate::history::RestoreStart;
-use crate::pitr_target::check_continuous;
+use crate::recovery::start::RestoreStart;
+use crate::recovery::target::check_continuous;
 use crate::recovery::{Purpose, Recovery};
+use crate::repository::wal::ArchivedWal;
 use crate::{Backups, REPOSITORY_TIMEOUT};
 use wal::{ReplayTarget, unless_cancelled};
 

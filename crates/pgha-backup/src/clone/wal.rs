@@ -17,9 +17,9 @@ use pgha_pgbackrest::Target;
 use pgha_postgres::private_processes::{kill_processes_in, reap_orphans};
 use tokio::time::{Instant, sleep};
 
-use crate::create::archive_all;
-use crate::history::RestoreStart;
+use crate::recovery::start::RestoreStart;
 use crate::recovery::{Purpose, Recovery, RecoveryInstance, StopPoint};
+use crate::requests::archive_all;
 use crate::{Backups, POLL_INTERVAL};
 
 /// A standby waits indefinitely for a file that the repository lacks. Fetching an existing file

@@ -1,6 +1,9 @@
 //! The backup scheduler. The primary's sidecar starts the jobs that are due, and every member
 //! reports its backup state.
 
+pub(crate) mod create;
+pub(crate) mod restore_test;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +18,9 @@ use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
-use crate::ownership::Archiving;
-use crate::{BACKUP_RUNNING, Backups, create, findings, in_place, now, restore_test};
+use crate::repository::ownership::Archiving;
+use crate::restore::preview;
+use crate::{BACKUP_RUNNING, Backups, findings, now};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
@@ -60,7 +64,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     reports
         .flat_map(|report| &report.tokens)
         .for_each(|token| backups.add_token(*token));
-    in_place::tidy(node, backups);
+    preview::tidy(node, backups);
     let primary = latest.primary(&view);
     let is_primary = primary.as_ref() == Some(&node.config.name);
     if std::mem::replace(&mut backups.state().is_primary, is_primary) != is_primary {
@@ -102,7 +106,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         start_due_job(node, backups, &view.state, &reports.collect::<Vec<_>>());
         let restored = backups.state().restored.clone();
         if restored.is_some_and(|restored| restored.is_placed) {
-            in_place::clear_record(backups);
+            preview::clear_record(backups);
         }
         return true;
     }

@@ -1,5 +1,5 @@
-//! In-place point-in-time recovery (PITR). The data is first restored next to the member's data
-//! directory for inspection, and replaces it once an operator accepts.
+//! `pgha-ctl restore`: restores next to a member's data directory for inspection. The result
+//! replaces the cluster's data once an operator accepts it.
 
 pub(crate) mod compat;
 
@@ -23,10 +23,10 @@ use pgha_postgres::session::forks_in_history;
 use pgha_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use crate::create::archive_all;
-use crate::history::RestoreStart;
+use crate::recovery::start::RestoreStart;
 use crate::recovery::{PORT, Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
-use crate::timeline::TimelineHistory;
+use crate::repository::timeline::TimelineHistory;
+use crate::requests::archive_all;
 use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now};
 
 const FILE: &str = "restored.json";

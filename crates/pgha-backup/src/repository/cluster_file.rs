@@ -8,14 +8,15 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
+use pgha_node::postgres::LocalPostgres;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Archive;
-use crate::recovery::configured_libraries;
-use crate::stored_settings::StoredSettings;
+use crate::repository::archive::Archive;
+use crate::repository::stored_settings::StoredSettings;
 use crate::{Backups, primary_state};
 
 pub(crate) const FILE: &str = "pgha-cluster.json";
+pub(crate) const LIBRARIES: &str = "shared_preload_libraries";
 const CONTROL_FILE: &str = "global/pg_control";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +63,19 @@ pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> 
     file.control = BASE64_STANDARD
         .encode(control.map_err(|error| format!("could not read {CONTROL_FILE}: {error}"))?);
     archive.store(FILE, &file).await
+}
+
+/// The `shared_preload_libraries` with which this member's PostgreSQL would start, if it has data.
+pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
+    let mut postgres = std::process::Command::new(server.installation().binary("postgres"));
+    postgres
+        .args(["-C", LIBRARIES, "-D"])
+        .arg(&server.layout.data_dir)
+        .current_dir("/");
+    let output = blocking_io(|| postgres.output())
+        .ok()
+        .filter(|it| it.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Creates a directory that has only the cluster's control file.

@@ -11,7 +11,7 @@ use pgha_pgbackrest::{Pgbackrest, Stanza};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::timeline::TimelineHistory;
+use crate::repository::timeline::TimelineHistory;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// pgBackRest names a directory after the timeline and the upper half of its segments' position.

@@ -8,9 +8,9 @@ use pgha_core::Lsn;
 use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, Installation, TimedRecord, WalFiles, segment_name};
 
-use crate::archive::Archive;
-use crate::cluster_file;
-use crate::timeline::TimelineHistory;
+use crate::repository::archive::Archive;
+use crate::repository::cluster_file;
+use crate::repository::timeline::TimelineHistory;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 

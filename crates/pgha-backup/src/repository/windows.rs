@@ -15,13 +15,14 @@ use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::archive::waiting_names;
 use tokio::time::timeout;
 
-use crate::archive::Archive;
-use crate::archived_wal::{ArchivedWal, Wal};
-use crate::continuity::{SegmentIndex, Span};
-use crate::ownership::Archiving;
-use crate::ownership::record::{FILE, OwnerRecord};
-use crate::timeline::TimelineHistory;
-use crate::{Backups, REPOSITORY_TIMEOUT, cluster_file, now, sql};
+use crate::repository::archive::Archive;
+use crate::repository::cluster_file;
+use crate::repository::continuity::{SegmentIndex, Span};
+use crate::repository::ownership::Archiving;
+use crate::repository::ownership::record::{FILE, OwnerRecord};
+use crate::repository::timeline::TimelineHistory;
+use crate::repository::wal::{ArchivedWal, Wal};
+use crate::{Backups, REPOSITORY_TIMEOUT, now, sql};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,10 +11,10 @@ use pgha_data::{TimedRecord, segment_number};
 use pgha_node::rpc::progress::ProgressFn;
 use tokio::time::Instant;
 
-use crate::archived_wal::{ArchivedWal, SegmentTimes, Wal};
-use crate::continuity::SegmentIndex;
-use crate::history::RestoreStart;
+use crate::recovery::start::RestoreStart;
 use crate::recovery::{PROGRESS_INTERVAL, StopPoint};
+use crate::repository::continuity::SegmentIndex;
+use crate::repository::wal::{ArchivedWal, SegmentTimes, Wal};
 
 /// Where the replay of a restore stops.
 #[derive(Debug)]

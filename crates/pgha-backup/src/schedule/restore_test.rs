@@ -12,9 +12,11 @@ use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
-use crate::history::RestoreStart;
+use crate::recovery::start::RestoreStart;
 use crate::recovery::{Purpose, Recovery};
-use crate::{BackupJob, Backups, BoxedProgressFn, create, now};
+use crate::requests::{archive_all, run_on};
+use crate::schedule::create;
+use crate::{BackupJob, Backups, BoxedProgressFn, now};
 
 const FILE: &str = "proof.json";
 
@@ -50,7 +52,7 @@ pub(crate) async fn run_on_best_member(
             what: What::Proof.into(),
             ..v1::RunBackupRequest::default()
         };
-        let result = create::run_on(node, &name, request, &on_progress).await;
+        let result = run_on(node, &name, request, &on_progress).await;
         return result.map_err(|why| format!("{name}: {why}"));
     }
     run_restore_test(node, backups, on_progress).await
@@ -123,7 +125,7 @@ async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>, Strin
         .report(&primary.node)
         .and_then(|it| it.received)
         .ok_or("the primary's WAL position is unknown")?;
-    create::archive_all(node, &primary.node).await?;
+    archive_all(node, &primary.node).await?;
     Ok(Some((primary.timeline, end)))
 }
 

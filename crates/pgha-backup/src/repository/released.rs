@@ -4,11 +4,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::cluster_file::{self, ClusterFile};
-use crate::ownership::record::{self, OwnerRecord};
+use crate::repository::cluster_file::{self, ClusterFile};
+use crate::repository::ownership::record::{self, OwnerRecord};
 use compare::{RELEASES, difference, fixtures};
 
-#[path = "../../../fixtures/compare.rs"]
+#[path = "../../../../fixtures/compare.rs"]
 mod compare;
 
 fn assert_read_unchanged<T: DeserializeOwned + Serialize>(name: &str) {

@@ -9,10 +9,10 @@ use pgha_core::{Lsn, TimelineId};
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Backup, Pgbackrest, Target};
 
-use crate::archive::{Archive, Listing};
-use crate::ownership::record::{FILE, OwnerRecord};
+use crate::repository::archive::{Archive, Listing};
+use crate::repository::ownership::record::{FILE, OwnerRecord};
+use crate::repository::timeline::TimelineHistory;
 use crate::time;
-use crate::timeline::TimelineHistory;
 
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many of the highest timelines are searched for the most recent WAL.

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::Backups;
-use crate::create::archive_all;
-use crate::in_place::{self, RestoreRecord};
+use crate::requests::archive_all;
+use crate::restore::preview::{self, RestoreRecord};
 
 /// The restore may be urgent, and the former primary also saves the WAL that it discards.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,9 +42,9 @@ async fn start(
     sender: &ProgressSender,
 ) -> Result<Record, Status> {
     let (joined, name) = (node.require_joined()?, &node.config.name);
-    let _alone = in_place::lock(backups).await.map_err(Refused::from)?;
-    let staged = in_place::load_record(&backups.config.directory).filter(|it| it.former.is_none());
-    let staged = staged.ok_or_else(|| Refused::from(in_place::no_restore_error(name.as_str())))?;
+    let _alone = preview::lock(backups).await.map_err(Refused::from)?;
+    let staged = preview::load_record(&backups.config.directory).filter(|it| it.former.is_none());
+    let staged = staged.ok_or_else(|| Refused::from(preview::no_restore_error(name.as_str())))?;
     let view = joined.raft.state().borrow().clone();
     let record = requested(by).restore(&Restore {
         member: name.clone(),
@@ -74,8 +74,8 @@ async fn start(
             );
         }
     }
-    let server = in_place::server(node).map_err(Refused::from)?;
-    in_place::finalize(server, backups, &staged)
+    let server = preview::server(node).map_err(Refused::from)?;
+    preview::finalize(server, backups, &staged)
         .await
         .map_err(Refused::from)?;
     let start = Change::Start([name.clone()].into());
@@ -103,7 +103,7 @@ async fn check(node: &Node, record: &Record, staged: &RestoreRecord) -> Result<(
         return Err(Refused::from("not all members run pgha 0.5.0 or later").into());
     }
     commit::check_conflict(joined, record).await?;
-    in_place::ensure_not_accepted(node).map_err(Refused::from)?;
+    preview::ensure_not_accepted(node).map_err(Refused::from)?;
     joined
         .with_view(|view| view.check_restore_member(name))
         .map_err(Refused::from)?;

@@ -16,11 +16,12 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use crate::recovery::{
-    CLONE_PORT, LIBRARIES, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery,
-    RecoveryInstance, ReplayEnd, StopPoint,
+    CLONE_PORT, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance,
+    ReplayEnd, StopPoint,
 };
+use crate::repository::cluster_file::LIBRARIES;
+use crate::repository::timeline::TimelineHistory;
 use crate::sql;
-use crate::timeline::TimelineHistory;
 
 const HBA_FILE: &str = "restore.hba";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

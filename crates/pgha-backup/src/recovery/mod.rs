@@ -1,5 +1,10 @@
 //! Recovery from a backup: its purpose, where replay stops, and the PostgreSQL instance that runs
-//! it.
+//! it. Restores, test restores and clones share it.
+
+mod fetch;
+mod replay;
+pub(crate) mod start;
+pub(crate) mod target;
 
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -15,7 +20,6 @@ use parking_lot::Mutex;
 use pgha_config::BackupConfig;
 use pgha_core::Lsn;
 use pgha_data::Installation;
-use pgha_data::files::blocking_io;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::Pgbackrest;
 use pgha_postgres::session::SIDECAR_ROLE;
@@ -24,8 +28,8 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use crate::Backups;
+use crate::repository::cluster_file::{LIBRARIES, configured_libraries};
 
-pub(crate) const LIBRARIES: &str = "shared_preload_libraries";
 /// Interval between progress messages.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -81,19 +85,6 @@ fn default_process_max(config: &BackupConfig) -> Option<String> {
     let is_given = names.any(|name| ["process-max", "restore:process-max"].contains(&name));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (!is_given).then(|| format!("--process-max={}", cores.clamp(2, 16)))
-}
-
-/// The `shared_preload_libraries` with which this member's PostgreSQL would start, if it has data.
-pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
-    let mut postgres = std::process::Command::new(server.installation().binary("postgres"));
-    postgres
-        .args(["-C", LIBRARIES, "-D"])
-        .arg(&server.layout.data_dir)
-        .current_dir("/");
-    let output = blocking_io(|| postgres.output())
-        .ok()
-        .filter(|it| it.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// What the data is for.

@@ -14,10 +14,10 @@ use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::{Target, ToolOutput};
 use tokio::time::Instant;
 
-use crate::archived_wal::ArchivedWal;
-use crate::history::RestoreStart;
-use crate::pitr_target::{self, ResolvedTarget};
+use crate::recovery::start::RestoreStart;
+use crate::recovery::target::{self, ResolvedTarget};
 use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
+use crate::repository::wal::ArchivedWal;
 
 const TABLESPACES: &str = ".tablespaces-";
 /// Extra free space needed for WAL during replay.
@@ -131,7 +131,7 @@ impl Recovery {
         let point = match target {
             Target::Backup(_) => ResolvedTarget::at(StopPoint::Consistent),
             Target::Time(time) => {
-                pitr_target::find(
+                target::find(
                     &mut self.open_wal(&start, on_progress).await?,
                     &start,
                     Some(*time),
@@ -139,11 +139,10 @@ impl Recovery {
                 .await?
             }
             Target::Latest => {
-                pitr_target::find(&mut self.open_wal(&start, on_progress).await?, &start, None)
-                    .await?
+                target::find(&mut self.open_wal(&start, on_progress).await?, &start, None).await?
             }
             Target::Lsn(lsn) => {
-                pitr_target::check_continuous(
+                target::check_continuous(
                     &mut self.open_wal(&start, on_progress).await?,
                     &start,
                     *lsn,
@@ -153,12 +152,11 @@ impl Recovery {
             }
             Target::Name(name) => {
                 let mut wal = self.open_wal(&start, on_progress).await?;
-                let at =
-                    pitr_target::find_restore_point(&mut wal, &start, name, on_progress).await?;
+                let at = target::find_restore_point(&mut wal, &start, name, on_progress).await?;
                 let (timeline, more) = (start.history.timeline, self.more_wal.as_deref());
                 let start =
                     RestoreStart::find(&self.tool, &Target::Lsn(at), Some(timeline), more).await?;
-                pitr_target::check_continuous(&mut wal, &start, at).await?;
+                target::check_continuous(&mut wal, &start, at).await?;
                 return Ok((start, ResolvedTarget::at(StopPoint::After(at))));
             }
         };

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use pgha_pgbackrest::Backup;
 
-use crate::archive::{Archive, DIRECTORY_CHARS};
-use crate::timeline::TimelineHistory;
+use crate::repository::archive::{Archive, DIRECTORY_CHARS};
+use crate::repository::timeline::TimelineHistory;
 
 /// How many directories each scan lists again to notice deleted files, and how many it lists at once.
 const BATCH: usize = 8;

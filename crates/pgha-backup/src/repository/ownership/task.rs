@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
 use super::record::{FILE, OwnerRecord};
-use crate::archive::{Archive, Listing};
+use crate::repository::archive::{Archive, Listing};
 use crate::{Backups, REPOSITORY_TIMEOUT, now, primary_state, sql};
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(1);

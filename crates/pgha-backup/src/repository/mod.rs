@@ -1,0 +1,14 @@
+//! What the repository holds, who may write there, and which times it can restore.
+
+pub(crate) mod archive;
+pub(crate) mod check;
+pub(crate) mod cluster_file;
+pub(crate) mod continuity;
+pub(crate) mod ownership;
+#[cfg(test)]
+mod released;
+pub(crate) mod remote;
+pub(crate) mod stored_settings;
+pub(crate) mod timeline;
+pub(crate) mod wal;
+pub(crate) mod windows;

@@ -1,0 +1,5 @@
+//! The commands that restore data: into a new cluster, or into the running one.
+
+pub(crate) mod accept;
+pub(crate) mod new_cluster;
+pub(crate) mod preview;
