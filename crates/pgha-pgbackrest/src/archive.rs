@@ -138,12 +138,18 @@ impl ArchiveCommand {
         // The repository has another history on the earlier timelines. An empty history file only
         // blocks a timeline's number, and would replace the real one.
         let first = fs::read_to_string(self.directory.join(FIRST_TIMELINE)).unwrap_or_default();
-        if *name < *first
-            || fs::metadata(self.data_dir.join(&self.file)).is_ok_and(|it| it.len() == 0)
-        {
+        let wal = self.data_dir.join("pg_wal");
+        let is_dropped = |name: &str| {
+            *name < *first
+                || (name.ends_with(".history")
+                    && fs::metadata(wal.join(name)).is_ok_and(|it| it.len() == 0))
+        };
+        if is_dropped(name) {
             return Outcome::Done;
         }
-        match self.push() {
+        // With `archive-async`, pgBackRest would push every waiting file.
+        let is_alone = waiting_names(&self.data_dir).any(|it| is_dropped(&it));
+        match self.push(is_alone) {
             Ok(None) => return Outcome::Stopping,
             Ok(Some(())) => {}
             // Both the former primary and this one wrote the file. The version in this timeline's
@@ -179,14 +185,15 @@ impl ArchiveCommand {
         })
     }
 
-    /// Runs pgBackRest's `archive-push`. Returns `None` if PostgreSQL starts to shut down
-    /// meanwhile.
-    fn push(&self) -> Result<Option<()>, (i32, String)> {
+    /// Runs pgBackRest's `archive-push`, for this file only if `is_alone`. Returns `None` if
+    /// PostgreSQL starts to shut down meanwhile.
+    fn push(&self, is_alone: bool) -> Result<Option<()>, (i32, String)> {
         let failed = |error: io::Error| (0, format!("{}: {error}", self.binary.display()));
         let mut command = Command::new(&self.binary);
         command
             .arg(format!("--config={}", file_in(&self.directory).display()))
             .arg(format!("--stanza={}", self.stanza))
+            .args(is_alone.then_some("--no-archive-async"))
             .args([
                 "--log-level-console=off",
                 "--log-level-stderr=warn",

@@ -21,6 +21,12 @@ async fn listed(cluster: &Cluster, what: &str) -> Result<usize> {
     Ok(list[what].as_array().context("no list")?.len())
 }
 
+fn archived_segments(cluster: &Cluster, timeline: i32) -> Result<usize> {
+    let name = format!("{timeline:08X}????????????????-*");
+    let found = run_ok(Command::new("find").args([&repository(cluster), "-name", &name]))?;
+    Ok(found.lines().count())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_segment_is_reported_and_followed_by_a_backup() -> Result<()> {
     let cluster = with_backup(options(1)).await?;
@@ -67,7 +73,8 @@ async fn a_switch_of_sites_and_back_is_followed_by_a_backup() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
-    let mut cluster = with_backup(options(1).flag("--backup-keep", "1")).await?;
+    let options = options(1).flag("--backup-keep", "1");
+    let mut cluster = with_backup(options.flag("--backup-option", "archive-async=y")).await?;
     let (host, snapshot) = (
         cluster.members[0].directory.clone(),
         cluster.scratch.path().join("snapshot"),
@@ -90,8 +97,15 @@ async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
     fs::rename(snapshot, host)?;
     boot(&mut cluster).await?;
     insert_rows(&cluster, 1).await?;
+    // These files wait while the cluster asks for the repository, and go beyond the other history.
+    let segments = archived_segments(&cluster, timeline)?;
+    for _ in 0..5 {
+        let switch = "SELECT pg_create_restore_point('x'), pg_switch_wal()";
+        cluster.direct("n1")?.run(switch).await?;
+    }
     ctl(&cluster, "backup check").await?;
     assert_prints(&cluster.ctl(), &["events"], &["ahead of the cluster"]).await?;
+    assert_eq!(archived_segments(&cluster, timeline)?, segments);
     assert_eq!(restored_rows(&cluster, "latest").await?, 101);
 
     let copy = prepare_copy(&cluster)?;
