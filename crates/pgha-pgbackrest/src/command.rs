@@ -18,6 +18,10 @@ const BUSY: i32 = 50;
 const MISSING: i32 = 1;
 /// pgBackRest's exit code for a directory that should be empty but is not.
 const NOT_EMPTY: i32 = 40;
+/// pgBackRest's exit codes for a wrong checksum, and for a file that it cannot decompress.
+const CORRUPT: [i32; 2] = [26, 29];
+/// pgBackRest's exit code for a file that should exist.
+const FILE_MISSING: i32 = 55;
 const STDERR_BYTES_MAX: u64 = 16 << 10;
 const DIRECTORIES: [&str; 3] = ["/usr/bin", "/usr/local/bin", "/opt/pgbackrest/bin"];
 /// The `PATH` for pgBackRest, whose environment is otherwise cleared.
@@ -59,6 +63,14 @@ pub struct Failure {
     pub code: Option<i32>,
     /// A one-line message.
     pub text: String,
+    /// The repository answered, but a file in it is corrupt. Trying again does not help.
+    pub is_corruption: bool,
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self::new(text)
+    }
 }
 
 impl From<Failure> for String {
@@ -72,7 +84,21 @@ impl Failure {
         Self {
             code: None,
             text: text.into(),
+            is_corruption: false,
         }
+    }
+
+    /// A failure because of a corrupt file in the repository.
+    pub fn corruption(text: String) -> Self {
+        Self {
+            is_corruption: true,
+            ..Self::new(text)
+        }
+    }
+
+    /// Whether a file that a backup consists of is missing or corrupt.
+    pub fn is_damaged_backup(&self) -> bool {
+        self.is_corruption || self.code == Some(FILE_MISSING)
     }
 
     /// Whether another pgBackRest command is working on the same stanza.
@@ -304,7 +330,7 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
     if is_wrong_cipher_key(log) {
         return Failure {
             code,
-            text: WRONG_CIPHER_KEY.to_owned(),
+            ..Failure::new(WRONG_CIPHER_KEY)
         };
     }
     let mut lines = log.lines().map(str::trim);
@@ -316,7 +342,7 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
         };
         return Failure {
             code,
-            text: format!("pgbackrest {how} and printed no error message"),
+            ..Failure::new(format!("pgbackrest {how} and printed no error message"))
         };
     };
     let (number, text) = first.split_once("]: ").unwrap_or(("", first));
@@ -333,6 +359,9 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
     Failure {
         code,
         text: advice.map_or_else(|| text.to_owned(), |advice| format!("{text} ({advice})")),
+        // `archive-get` has one code for all errors, and lists the cause for each repository.
+        is_corruption: code.is_some_and(|it| CORRUPT.contains(&it))
+            || log.contains("[FormatError]"),
     }
 }
 
@@ -399,6 +428,18 @@ mod tests {
             found.ends_with("contains files (move them away)"),
             "{found}"
         );
+    }
+
+    #[test]
+    fn a_corrupt_file_is_told_from_an_unreachable_repository() {
+        let get = "ERROR: [042]: unable to get 000000010000000000000001:\n  repo1: 15-1/x.lz4";
+        for (cause, expected) in [
+            ("[FormatError] unexpected eof", true),
+            ("[FileReadError] timeout", false),
+        ] {
+            let found = parse_failure(&format!("{get} {cause}"), Some(42));
+            assert_eq!(found.is_corruption, expected, "{cause}");
+        }
     }
 
     #[tokio::test]
