@@ -1,6 +1,7 @@
 //! Recovery on the worst day: incidents in which backups, restores and standby clusters are needed.
 
 mod clones;
+mod damage;
 mod discarded;
 mod large_clones;
 mod members;

@@ -23,6 +23,10 @@ const CORRUPT: [i32; 2] = [26, 29];
 /// pgBackRest's exit code for a file that should exist.
 const FILE_MISSING: i32 = 55;
 const STDERR_BYTES_MAX: u64 = 16 << 10;
+/// pgha's own files and timeline history files have a few KiB.
+const FILE_BYTES_MAX: u64 = 8 << 20;
+/// `info` needs about 1 KiB for each backup.
+const ANSWER_BYTES_MAX: u64 = 256 << 20;
 const DIRECTORIES: [&str; 3] = ["/usr/bin", "/usr/local/bin", "/opt/pgbackrest/bin"];
 /// The `PATH` for pgBackRest, whose environment is otherwise cleared.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -144,10 +148,11 @@ impl Pgbackrest {
             .map_err(|error| Failure::new(format!("could not parse pgBackRest output: {error}")))
     }
 
-    /// Reads a file from the repository, if it exists.
+    /// Reads a small file from the repository, if it exists.
     pub async fn read(&self, path: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+        let arguments = ["--ignore-missing", "repo-get", path];
         match self
-            .capture(&["--ignore-missing", "repo-get", path], timeout)
+            .capture_up_to(FILE_BYTES_MAX, &arguments, timeout)
             .await
         {
             Ok((text, _)) => Ok(Some(text)),
@@ -192,25 +197,57 @@ impl Pgbackrest {
         arguments: &[&str],
         timeout: Duration,
     ) -> Result<(String, String), Failure> {
+        self.capture_up_to(ANSWER_BYTES_MAX, arguments, timeout)
+            .await
+    }
+
+    async fn capture_up_to(
+        &self,
+        bytes_max: u64,
+        arguments: &[&str],
+        timeout: Duration,
+    ) -> Result<(String, String), Failure> {
         let mut command = self.command();
         command.args(["--log-level-console=off", "--log-level-stderr=warn"]);
         command
             .arg(format!("--stanza={}", self.stanza))
             .args(arguments);
-        let output = tokio::time::timeout(timeout, command.output()).await;
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut running = command.spawn().map_err(|error| spawn_failure(&error))?;
+        let output = async {
+            let (mut answer, stdout) = (Vec::new(), running.stdout.take());
+            // The end of the pipe stops a pgBackRest that has more to write.
+            let read = async {
+                match stdout {
+                    Some(stdout) => stdout.take(bytes_max + 1).read_to_end(&mut answer).await,
+                    None => Ok(0),
+                }
+            };
+            let (_, output) = tokio::try_join!(read, running.wait_with_output())?;
+            Ok((answer, output))
+        };
+        let output = tokio::time::timeout(timeout, output).await;
         let output = output.map_err(|_| {
             Failure::new(format!(
                 "pgBackRest timed out after {} s",
                 timeout.as_secs()
             ))
         })?;
-        let output = output.map_err(|error| spawn_failure(&error))?;
+        let (answer, output) = output.map_err(|error| spawn_failure(&error))?;
+        if answer.len() as u64 > bytes_max {
+            let (what, mib) = (arguments.last().unwrap_or(&""), bytes_max >> 20);
+            return Err(Failure::corruption(format!(
+                "{what} in the repository exceeds the limit of {mib} MiB"
+            )));
+        }
         let log = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             return Err(parse_failure(&log, output.status.code()));
         }
-        let answer = String::from_utf8_lossy(&output.stdout);
-        Ok((answer.into_owned(), log.into_owned()))
+        Ok((
+            String::from_utf8_lossy(&answer).into_owned(),
+            log.into_owned(),
+        ))
     }
 
     /// Runs a command to completion, passing its output to the callback.

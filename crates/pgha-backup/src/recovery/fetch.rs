@@ -125,9 +125,12 @@ impl Recovery {
     pub(crate) async fn resolve(
         &self,
         target: &Target,
-        start: RestoreStart,
+        mut start: RestoreStart,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(RestoreStart, ResolvedTarget), String> {
+        if let Some(warning) = start.warning.take() {
+            on_progress(format!("warning: {warning}"));
+        }
         let point = match target {
             Target::Backup(_) => ResolvedTarget::at(StopPoint::Consistent),
             Target::Time(time) => {

@@ -32,6 +32,8 @@ pub(crate) struct RestoreStart {
     pub(crate) oldest_backup_end: Lsn,
     /// The newest archived WAL file of the history's last timeline.
     pub(crate) newest_wal_file: Option<String>,
+    /// What operators should know about this choice.
+    pub(crate) warning: Option<String>,
 }
 
 impl RestoreStart {
@@ -73,7 +75,7 @@ impl RestoreStart {
 
         let archive = Archive::new(tool, &stanza)?;
         let listing = archive.list().await?;
-        let owner: OwnerRecord = archive.load(FILE).await?.unwrap_or_default();
+        let (owner, warning): (OwnerRecord, _) = archive.load_or_default(FILE).await?;
         let more = more_wal.and_then(|directory| fs::read_dir(directory).ok());
         let mut known = listing.timelines();
         known.extend(
@@ -130,6 +132,7 @@ impl RestoreStart {
             archive,
             backup,
             history,
+            warning,
         })
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::TimelineId;
 use pgha_data::files::blocking_io;
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
-use pgha_pgbackrest::{Pgbackrest, Stanza};
+use pgha_pgbackrest::{Failure, Pgbackrest, Stanza};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -114,26 +114,37 @@ impl Archive {
         Ok(TimelineHistory::new(timeline, ancestors))
     }
 
-    async fn read(&self, name: &str) -> Result<Option<String>, String> {
-        Ok(self
-            .tool
-            .read(&format!("{}/{name}", self.path), TIMEOUT)
-            .await?)
+    async fn read(&self, name: &str) -> Result<Option<String>, Failure> {
+        let path = format!("{}/{name}", self.path);
+        self.tool.read(&path, TIMEOUT).await
     }
 
     /// Reads one of pgha's files.
-    pub(crate) async fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, String> {
-        let parsed = self
-            .read(name)
-            .await?
-            .map(|text| serde_json::from_str(&text))
-            .transpose();
+    pub(crate) async fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
+        let text = self.read(name).await?;
+        let parsed = text.map(|text| serde_json::from_str(&text)).transpose();
         parsed.map_err(|error| {
-            format!(
+            Failure::corruption(format!(
                 "{}/{name} in the repository is corrupt ({error}): delete it",
                 self.path
-            )
+            ))
         })
+    }
+
+    /// Like [`Self::load`], but a missing or corrupt file has the defaults. Also returns a warning
+    /// about a corrupt one.
+    pub(crate) async fn load_or_default<T: DeserializeOwned + Default>(
+        &self,
+        name: &str,
+    ) -> Result<(T, Option<String>), Failure> {
+        match self.load(name).await {
+            Ok(found) => Ok((found.unwrap_or_default(), None)),
+            Err(failure) if failure.is_corruption => {
+                let warning = format!("ignoring {name}: {failure}");
+                Ok((T::default(), Some(warning)))
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Writes one of pgha's files.

@@ -38,7 +38,7 @@ pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> 
     };
     let archive = backups.archive().await?;
     // A corrupt file is replaced.
-    let stored: ClusterFile = archive.load(FILE).await.ok().flatten().unwrap_or_default();
+    let (stored, _): (ClusterFile, _) = archive.load_or_default(FILE).await?;
     let tags = view.state.members.iter().map(|(name, member)| {
         let tags = member
             .shown_tags()
@@ -80,8 +80,9 @@ pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
 
 /// Creates a directory that has only the cluster's control file.
 pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>, String> {
-    let file: Option<ClusterFile> = archive.load(FILE).await?;
-    let Some(control) = file.and_then(|file| BASE64_STANDARD.decode(file.control).ok()) else {
+    let (file, _): (ClusterFile, _) = archive.load_or_default(FILE).await?;
+    let control = BASE64_STANDARD.decode(file.control).ok();
+    let Some(control) = control.filter(|it| !it.is_empty()) else {
         return Ok(None);
     };
     let directory = archive.tool.directory.join("control");

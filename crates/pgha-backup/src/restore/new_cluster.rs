@@ -111,12 +111,11 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(config.run_dir())?;
-    let stored: ClusterFile = start
-        .archive
-        .load(cluster_file::FILE)
-        .await
-        .map_err(anyhow::Error::msg)?
-        .unwrap_or_default();
+    let (stored, warning): (ClusterFile, _) =
+        start.archive.load_or_default(cluster_file::FILE).await?;
+    if let Some(warning) = warning {
+        eprintln!("pgha: warning: {}", single_line(&warning));
+    }
     let own_libraries = config.postgres.parameters.get(LIBRARIES);
     let recovery = Recovery {
         libraries: own_libraries
