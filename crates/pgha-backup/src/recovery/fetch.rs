@@ -93,7 +93,10 @@ impl Recovery {
             let command = self.restore_command(directory)?;
             arguments.push(format!("--recovery-option=restore_command={command}"));
         }
-        arguments.push(format!("--set={}", start.backup.label));
+        arguments.push(format!("--set={label}"));
+        // pgBackRest 2.55 and later would demand a backup in the history of the newest timeline.
+        // PostgreSQL gets the real target when it starts.
+        arguments.push("--target-timeline=current".to_owned());
         on_progress(format!(
             "restoring {} MiB from backup {label}",
             start.backup.bytes >> 20
