@@ -144,6 +144,7 @@ struct StanzaInfo {
 struct Archive {
     id: String,
     max: Option<String>,
+    database: Option<Database>,
 }
 
 /// A cluster in the stanza's history. Each `stanza-upgrade` adds one.
@@ -290,7 +291,10 @@ impl Stanza {
         let is_selected = |id: u64| former.is_none_or(|former| id <= former);
         let mut databases = answer.db;
         databases.retain(|database| is_selected(database.id));
-        let current = databases.iter().max_by_key(|database| database.id);
+        // Each repository numbers its databases and archives itself, and pgha reads the first one.
+        let first = databases.iter().map(|it| it.repository).min();
+        let of_first = databases.iter().filter(|it| Some(it.repository) == first);
+        let current = of_first.max_by_key(|database| database.id);
         let (mut backups, mut earlier) = (Vec::new(), Vec::new());
         for entry in answer.backup {
             // Data that is live again after a rollback from another version has the same system
@@ -307,6 +311,8 @@ impl Stanza {
         }
         let mut archives = answer.archive;
         let number = |archive: &Archive| archive.id.rsplit('-').next()?.parse().ok();
+        let is_first = |it: &Database| Some(it.repository) == first;
+        archives.retain(|archive| archive.database.as_ref().is_none_or(is_first));
         archives.retain(|archive| former.is_none() || number(archive) == former);
         Ok(Self {
             exists,
@@ -404,6 +410,16 @@ mod tests {
         assert_eq!(problem.as_deref(), Some("line 1:  x"));
         assert_eq!(Stanza::read("[]"), Ok(Stanza::default()));
         assert!(Stanza::read("ERROR: [029]").is_err());
+    }
+
+    #[test]
+    fn the_archive_is_that_of_the_first_repository() {
+        let json = r#"[{"archive":[{"database":{"id":2,"repo-key":1},"id":"15-2"},{"database":{"id":1,"repo-key":2},"id":"15-1"}],
+            "db":[{"id":1,"repo-key":1},{"id":2,"repo-key":1},{"id":1,"repo-key":2}],"status":{"code":0}}]"#;
+        assert_eq!(
+            Stanza::read(json).expect("read").archive.as_deref(),
+            Some("15-2")
+        );
     }
 
     #[test]
