@@ -117,6 +117,8 @@ struct BackupState {
     former_systems: BTreeSet<SystemIdentifier>,
     /// Why the last backup failed, and when.
     last_failure: Option<(String, Instant)>,
+    /// How many backups in a row were completed, but did not make the present restorable.
+    unverified_backups: u32,
     /// A description of the running job.
     running_job: Option<String>,
     restore_test: Option<RestoreTest>,

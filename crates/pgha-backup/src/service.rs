@@ -27,7 +27,7 @@ use crate::repository::ownership::{update_record, wait_until_archiving};
 use crate::repository::remote;
 use crate::restore::accept;
 use crate::restore::preview;
-use crate::schedule::create::{self, RemotePrimary};
+use crate::schedule::create::{self, Plan, RemotePrimary};
 use crate::schedule::restore_test;
 use crate::{Backups, BoxedProgressFn, list};
 
@@ -175,14 +175,11 @@ async fn run(
         }
         (What::Backup, Some((primary, data_dir))) => {
             let remote = RemotePrimary { primary, data_dir };
-            create::take_backup_on_replica(
-                &node,
-                &backups,
-                kind.unwrap_or_default(),
-                &remote,
-                on_progress,
-            )
-            .await
+            let plan = Plan {
+                kind: kind.unwrap_or_default(),
+                skips_expiry: request.skip_expiry,
+            };
+            create::take_backup_on_replica(&node, &backups, plan, &remote, on_progress).await
         }
         (What::Check, _) => {
             let is_operator = !request.by.is_empty();

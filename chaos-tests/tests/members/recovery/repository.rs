@@ -29,7 +29,7 @@ fn archived_segments(cluster: &Cluster, timeline: i32) -> Result<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_segment_is_reported_and_followed_by_a_backup() -> Result<()> {
-    let cluster = with_backup(options(1)).await?;
+    let cluster = with_backup(options(1).flag("--backup-keep", "1")).await?;
     let segment: String = cluster
         .direct("n1")?
         .value("SELECT pg_walfile_name(pg_current_wal_lsn())")
@@ -44,7 +44,7 @@ async fn a_deleted_segment_is_reported_and_followed_by_a_backup() -> Result<()> 
     ]))?;
     until_finding(&cluster, "problem", &format!("gap at {segment}")).await?;
     ctl(&cluster, "backup check").await?;
-    assert_eq!(listed(&cluster, "windows").await?, 2);
+    assert_eq!(listed(&cluster, "windows").await?, 2, "nothing has expired");
     ensure!(metric_of(&cluster, "n1", "pgha_backup_restorable_age_seconds").await? < 30);
     assert_eq!(restored_rows(&cluster, "latest").await?, 100);
     cluster.finish();

@@ -32,6 +32,14 @@ pub(crate) struct RemotePrimary {
     pub data_dir: String,
 }
 
+/// What a backup does.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    pub kind: Kind,
+    /// No earlier backup expires afterwards.
+    pub skips_expiry: bool,
+}
+
 /// Takes a backup of this primary and returns a description of the result.
 pub(crate) async fn take_backup(
     node: &Arc<Node>,
@@ -50,12 +58,15 @@ pub(crate) async fn take_backup(
         true => Kind::Full,
         false => kind.or_else(|| Some(due()?.0)).unwrap_or(Kind::Incremental),
     };
+    // The finding that asks for this backup may be wrong, so it must not cost an older one.
+    let skips_expiry = has_gap || backups.state().unverified_backups > 0;
+    let plan = Plan { kind, skips_expiry };
     wait_for_first_checkpoint(node).await;
     let mut result = None;
     if let Some(name) = choose_backup_member(node, backups) {
         on_progress(format!("starting {kind} backup on {name}"));
         job.set_progress(format!("{name} is taking a backup"));
-        match request_backup(node, &name, kind, &on_progress).await {
+        match request_backup(node, &name, plan, &on_progress).await {
             Ok(text) => result = Some(Ok(text)),
             Err(why) if hosts_repository(backups, &name) => result = Some(Err(why)),
             // The primary would wait for the same repository.
@@ -73,19 +84,23 @@ pub(crate) async fn take_backup(
     }
     let result = match result {
         Some(result) => result,
-        None => run_local_backup(node, backups, kind, None, &job, &on_progress).await,
+        None => run_local_backup(node, backups, plan, None, &job, &on_progress).await,
     };
     let result = match result {
-        Ok(text) => verify(node, backups)
-            .await
-            .map_err(|why| format!("{text}, but {why}"))
-            .map(|()| text),
+        Ok(text) => match verify(node, backups).await {
+            Ok(()) => Ok(text),
+            Err(why) => {
+                backups.state().unverified_backups += 1;
+                Err(format!("{text}, but {why}"))
+            }
+        },
         failed => failed,
     };
     match &result {
         Ok(text) => {
             tracing::info!("{text}");
             backups.state().last_failure = None;
+            backups.state().unverified_backups = 0;
             if has_gap {
                 close_gap(directory);
             }
@@ -135,18 +150,18 @@ async fn wait_for_first_checkpoint(node: &Node) {
 pub(crate) async fn take_backup_on_replica(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
-    kind: Kind,
+    plan: Plan,
     remote: &RemotePrimary,
     on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let job = backups.begin_job(BACKUP_RUNNING)?;
-    run_local_backup(node, backups, kind, Some(remote), &job, &on_progress).await
+    run_local_backup(node, backups, plan, Some(remote), &job, &on_progress).await
 }
 
 async fn run_local_backup(
     node: &Node,
     backups: &Backups,
-    kind: Kind,
+    Plan { kind, skips_expiry }: Plan,
     remote: Option<&RemotePrimary>,
     job: &BackupJob,
     on_progress: &BoxedProgressFn,
@@ -156,7 +171,7 @@ async fn run_local_backup(
     let mut arguments = vec![format!("--type={}", kind.as_str())];
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
     let owner: Option<OwnerRecord> = Archive::new(&backups.tool, &stanza)?.load(FILE).await?;
-    if owner.is_some_and(|it| it.keeps_other_history) {
+    if skips_expiry || owner.is_some_and(|it| it.keeps_other_history) {
         arguments.push("--no-expire-auto".to_owned());
     }
     if let Some(RemotePrimary { primary, data_dir }) = remote {
@@ -247,12 +262,13 @@ fn can_take_backup(report: &MemberReport, end: Option<Lsn>) -> bool {
 async fn request_backup(
     node: &Node,
     name: &MemberName,
-    kind: Kind,
+    plan: Plan,
     on_progress: &BoxedProgressFn,
 ) -> Result<String, String> {
     let request = v1::RunBackupRequest {
         what: What::Backup.into(),
-        kind: kind.to_string(),
+        kind: plan.kind.to_string(),
+        skip_expiry: plan.skips_expiry,
         primary: Some(node.config.name.to_string()),
         primary_data_dir: Some(node.config.postgres.data_dir.display().to_string()),
         ..v1::RunBackupRequest::default()

@@ -73,6 +73,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         backups.state().stanza = None;
         // Another primary may have made the backup that failed here.
         backups.state().last_failure = None;
+        backups.state().unverified_backups = 0;
         backups.repository_changed.notify_one();
         backups.claim_due.notify_one();
     }
@@ -161,7 +162,7 @@ fn start_due_job(
         let failed = known
             .last_failure
             .as_ref()
-            .is_some_and(|(_, at)| is_recent(at));
+            .is_some_and(|(_, at)| at.elapsed() < retry_delay(known.unverified_backups));
         let restore_test_failed = known.restore_test_failed_at.as_ref().is_some_and(is_recent);
         (known.running_job.is_some(), failed, restore_test_failed)
     };
@@ -204,6 +205,12 @@ fn start_due_job(
             }
         });
     }
+}
+
+/// Completed backups that do not help would fill the repository, so the delay doubles with each,
+/// up to almost a day.
+fn retry_delay(unverified_backups: u32) -> Duration {
+    RETRY_DELAY * (1 << unverified_backups.saturating_sub(1).min(7))
 }
 
 fn due_backup_kind(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> Option<Kind> {
