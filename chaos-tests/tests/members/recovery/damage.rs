@@ -2,11 +2,14 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use pgha_harness::Cluster;
 use pgha_harness::process::run_ok;
 
-use super::{ctl, options, power_off, repository, restored_rows, with_backup};
+use super::{
+    ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows, with_backup,
+};
+use crate::standby_cluster::insert_rows;
 
 /// Changes the size of the repository's files that match `pattern`.
 fn resize(cluster: &Cluster, pattern: &str, size: &str) -> Result<()> {
@@ -25,6 +28,40 @@ async fn a_restore_needs_none_of_the_files_of_pgha() -> Result<()> {
     resize(&cluster, "*/pgha-owner.json", "0")?;
     resize(&cluster, "*/pgha-cluster.json", "9M")?;
     assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_target_before_a_corrupt_wal_file_is_reached() -> Result<()> {
+    let mut cluster = with_backup(options(1)).await?;
+    let port = cluster.direct("n1")?;
+    let switch = "SELECT pg_walfile_name(pg_switch_wal())";
+    // A target has to be later than the second in which the backup ended.
+    let time: String = port
+        .value("SELECT to_json(clock_timestamp()) #>> '{}' FROM pg_sleep(2)")
+        .await?;
+    let mut segment = String::new();
+    for _ in 0..3 {
+        insert_rows(&cluster, 1).await?;
+        segment = port.value(switch).await?;
+    }
+    ctl(&cluster, "backup check").await?;
+    power_off(&mut cluster)?;
+    resize(&cluster, &format!("*/{segment}-*"), "200")?;
+    assert_eq!(restored_rows(&cluster, &time).await?, 100);
+
+    let copy = prepare_copy(&cluster)?;
+    let refusal = restore_from(&copy, "latest").expect_err("WAL is lost");
+    copy.finish();
+    let refusal = refusal.to_string();
+    ensure!(
+        refusal.contains(&format!("{segment} is corrupt")),
+        "{refusal}"
+    );
+    let (_, advice) = refusal.split_once("`--to ").context("no target")?;
+    let (target, _) = advice.split_once('`').context("no target")?;
+    assert_eq!(restored_rows(&cluster, target).await?, 102);
     cluster.finish();
     Ok(())
 }

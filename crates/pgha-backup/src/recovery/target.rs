@@ -93,7 +93,7 @@ pub(crate) async fn find(
             Some(last) => last.at.to_string(),
             None => start.backup.label.clone(),
         };
-        check_wal_end(start, (found.end, files.segment_bytes), time, &target)?;
+        check_wal_end(files, start, found.end, time, &target)?;
     }
     if let Some(last) = last {
         check_continuous(files, start, last.at).await?;
@@ -189,29 +189,29 @@ pub(crate) async fn check_continuous(
         return Ok(());
     }
     Err(format!(
-        "WAL file {} is missing from the repository, so recovery cannot reach {lsn}: choose a target \
-        in one of the recovery windows that `pgha-ctl backup list` shows",
-        start.history.segment_name(missing, bytes)
+        "{}, so recovery cannot reach {lsn}: choose a target in one of the recovery windows that \
+         `pgha-ctl backup list` shows",
+        files.describe_gap(missing)
     ))
 }
 
-/// Fails if the archive continues after the missing segment `end`, or ends before `time`. `target` is
-/// the last reachable recovery target.
+/// Fails if the archive has the unreadable segment `end` or a later one, or ends before `time`.
+/// `target` is the last reachable recovery target.
 fn check_wal_end(
+    files: &ArchivedWal,
     start: &RestoreStart,
-    (end, bytes): (u64, u64),
+    end: u64,
     time: Option<Timestamp>,
     target: &str,
 ) -> Result<(), String> {
     let newest = start
         .newest_wal_file
         .as_deref()
-        .and_then(|name| segment_number(name, bytes));
-    if newest.is_some_and(|newest| newest > end) {
-        let missing = start.history.segment_name(end, bytes);
+        .and_then(|name| segment_number(name, files.segment_bytes));
+    if newest.is_some_and(|newest| newest >= end) {
         return Err(format!(
-            "WAL file {missing} is missing from the repository, so recovery past it requires \
-             a later backup: use `--to {target}` to stop before the gap"
+            "{}, so recovery past it requires a later backup: use `--to {target}` to stop before it",
+            files.describe_gap(end)
         ));
     }
     time.map_or(Ok(()), |time| {

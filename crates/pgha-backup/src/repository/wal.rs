@@ -1,5 +1,6 @@
 //! Reads the WAL of one timeline history from the repository.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(crate) struct SegmentTimes {
 }
 
 pub(crate) trait Wal {
-    /// Reads a segment's timestamps. Returns `None` if the segment is missing.
+    /// Reads a segment's timestamps. Returns `None` if the segment is missing or corrupt.
     fn read_segment(
         &mut self,
         number: u64,
@@ -40,6 +41,8 @@ pub(crate) struct ArchivedWal {
     pub(crate) open: WalFiles,
     /// Where the history leaves a file that had to stand in for the next timeline's.
     pub(crate) fork: Option<Lsn>,
+    /// The files that were found to be corrupt. They count as missing.
+    corrupt: BTreeSet<String>,
 }
 
 impl ArchivedWal {
@@ -68,18 +71,33 @@ impl ArchivedWal {
             segment_bytes: control.wal_segment_bytes,
             open: WalFiles::new(control.wal_segment_bytes),
             fork: None,
+            corrupt: BTreeSet::new(),
         }))
     }
 
-    async fn fetch(&self, name: &str) -> Result<Option<File>, String> {
+    /// Names a segment that could not be read, and why.
+    pub(crate) fn describe_gap(&self, number: u64) -> String {
+        let name = self.history.segment_name(number, self.segment_bytes);
+        match self.corrupt.contains(&name) {
+            true => format!("WAL file {name} is corrupt in the repository"),
+            false => format!("WAL file {name} is missing from the repository"),
+        }
+    }
+
+    async fn fetch(&mut self, name: &str) -> Result<Option<File>, String> {
         /// The readers of a process share one file name, so that no crash leaves more than one behind.
         static FETCHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let (tool, _alone) = (&self.archive.tool, FETCHING.lock().await);
         let fetched = tool.directory.join("fetched.wal");
-        if tool
-            .fetch_wal(name, &self.control_dir, &fetched, FETCH_TIMEOUT)
-            .await?
-        {
+        let found = tool.fetch_wal(name, &self.control_dir, &fetched, FETCH_TIMEOUT);
+        let is_found = match found.await {
+            Err(failure) if failure.is_corruption => {
+                self.corrupt.insert(name.to_owned());
+                false
+            }
+            found => found?,
+        };
+        if is_found {
             let file = blocking_io(|| {
                 File::open(&fetched).and_then(|file| fs::remove_file(&fetched).map(|()| file))
             });
