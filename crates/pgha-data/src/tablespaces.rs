@@ -169,6 +169,21 @@ fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
     targets.flatten().collect()
 }
 
+/// Removes the files of this major version from every linked tablespace, wherever it is. Only for
+/// data that a restore has written there.
+pub fn remove_files(data_dir: &Path, major: u32) -> Result<(), FileError> {
+    let prefix = format!("PG_{major}_");
+    for location in links(data_dir).iter().filter(|it| it.exists()) {
+        for name in names_in(location)? {
+            let path = location.join(&name);
+            if name.to_string_lossy().starts_with(&prefix) {
+                fs::remove_dir_all(&path).at("remove", &path)?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Removes a clone's external tablespaces, before its data directory is removed. Files in the
 /// tablespace's original location stay, because another server on this host might use them.
 pub fn remove(data_dir: &Path) -> Result<(), FileError> {

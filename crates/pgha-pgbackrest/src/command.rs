@@ -136,6 +136,12 @@ impl Pgbackrest {
         command
     }
 
+    /// Whether this version of pgBackRest has an option.
+    pub async fn has_option(&self, command: &str, option: &str, timeout: Duration) -> bool {
+        let help = self.capture(&["help", command, option], timeout).await;
+        help.is_ok()
+    }
+
     /// Lists a directory of the repository, by name.
     pub async fn list(
         &self,

@@ -1,10 +1,13 @@
 //! Restores from a repository in which some files are damaged.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use pgha_harness::Cluster;
 use pgha_harness::process::run_ok;
+use serde_json::Value;
 
 use super::{
     ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows, with_backup,
@@ -62,6 +65,31 @@ async fn every_target_before_a_corrupt_wal_file_is_reached() -> Result<()> {
     let (_, advice) = refusal.split_once("`--to ").context("no target")?;
     let (target, _) = advice.split_once('`').context("no target")?;
     assert_eq!(restored_rows(&cluster, target).await?, 102);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_backups_are_passed_over() -> Result<()> {
+    let mut cluster = with_backup(options(1)).await?;
+    let port = cluster.direct("n1")?;
+    ctl(&cluster, "backup now --yes --kind full").await?;
+    let list: Value = cluster.ctl().json(&["backup", "list"]).await?;
+    let truncated = list["backups"][1]["label"].as_str().context("no label")?;
+
+    port.run("VACUUM FREEZE notes").await?;
+    port.run("CHECKPOINT").await?;
+    let file: String = port.value("SELECT pg_relation_filepath('notes')").await?;
+    let file = cluster.members[0].postgres_directory().join(file);
+    File::options()
+        .write(true)
+        .open(file)?
+        .write_all_at(b"damage", 6000)?;
+    ctl(&cluster, "backup now --yes --kind full").await?;
+    ctl(&cluster, "backup check").await?;
+    power_off(&mut cluster)?;
+    resize(&cluster, &format!("*/{truncated}/*/*"), "200")?;
+    assert_eq!(restored_rows(&cluster, "latest").await?, 100);
     cluster.finish();
     Ok(())
 }

@@ -1,19 +1,20 @@
-//! Fetches data from the repository: the last backup before a recovery target.
+//! Fetches data from the repository: the last intact backup before a recovery target.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use pgha_data::files::blocking_io;
-use pgha_data::wal_directory;
+use pgha_data::{tablespaces, wal_directory};
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_node::rundir::kill_stray_process;
-use pgha_pgbackrest::{Target, ToolOutput};
+use pgha_pgbackrest::{Failure, Target, ToolOutput};
 use tokio::time::Instant;
 
+use crate::REPOSITORY_TIMEOUT;
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::{self, ResolvedTarget};
 use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
@@ -56,19 +57,71 @@ impl Recovery {
         }
     }
 
+    /// Restores the best backup from which replay reaches the target. `resolved` is for the newest.
+    pub(crate) async fn restore_intact(
+        &self,
+        target: &Target,
+        (newest, point): (RestoreStart, ResolvedTarget),
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(RestoreStart, ResolvedTarget), String> {
+        let target = match (target, point.must_reach) {
+            (Target::Name(_), Some(lsn)) => &Target::Lsn(lsn),
+            _ => target,
+        };
+        let (mut damage, mut gap_after) = (Vec::new(), None);
+        for start in newest.alternatives() {
+            let (label, end) = (start.backup.label.clone(), start.backup.end);
+            let (start, point) = if label == newest.backup.label {
+                (start, point.clone())
+            } else if Some(end) < gap_after {
+                continue;
+            } else {
+                on_progress(format!(
+                    "backup {} is damaged: trying {label}",
+                    newest.backup.label
+                ));
+                match self.resolve(target, start, on_progress).await {
+                    Ok(resolved) => resolved,
+                    Err(why) => {
+                        on_progress(format!("cannot use backup {label}: {why}"));
+                        gap_after = Some(end);
+                        continue;
+                    }
+                }
+            };
+            match self.restore(&start, on_progress).await {
+                Ok(()) => return Ok((start, point)),
+                Err(failure) if failure.is_damaged_backup() => {
+                    let text = format!("backup {label} is damaged ({failure})");
+                    on_progress(format!("warning: {text}"));
+                    damage.push(text);
+                }
+                Err(failure) => return Err(failure.text),
+            }
+        }
+        Err(format!(
+            "{}, and no other backup reaches that recovery target: choose an earlier one",
+            damage.join(", ")
+        ))
+    }
+
     /// Restores the backup's files into the data directory, unless this recovery has done that.
     pub(crate) async fn restore(
         &self,
         start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let label = &start.backup.label;
         let copied = self.copied.lock().replace(label.clone());
         if copied.as_ref() == Some(label) {
             return Ok(());
         }
-        if copied.is_some() || matches!(self.purpose, Purpose::Preview | Purpose::RestoreTest) {
+        if self.purpose != Purpose::NewCluster {
             self.remove().await?;
+        } else if copied.is_some() {
+            let cleared = blocking_io(|| self.clear_attempt());
+            cleared
+                .map_err(|error| format!("could not clear {}: {error}", self.data_dir.display()))?;
         }
         let made = fs::DirBuilder::new()
             .recursive(true)
@@ -82,7 +135,8 @@ impl Recovery {
                 needs >> 20,
                 free >> 20,
                 self.data_dir.display()
-            ));
+            )
+            .into());
         }
         let mut arguments = vec![format!("--pg1-path={}", self.data_dir.display())];
         if self.beside.is_some() {
@@ -97,6 +151,19 @@ impl Recovery {
         // pgBackRest 2.55 and later would demand a backup in the history of the newest timeline.
         // PostgreSQL gets the real target when it starts.
         arguments.push("--target-timeline=current".to_owned());
+        if start.backup.has_errors {
+            on_progress(format!(
+                "warning: backup {label} has corrupt pages, and the restored data may too"
+            ));
+            let option = "checksum-page-error";
+            if self
+                .tool
+                .has_option("restore", option, REPOSITORY_TIMEOUT)
+                .await
+            {
+                arguments.push(format!("--no-{option}"));
+            }
+        }
         on_progress(format!(
             "restoring {} MiB from backup {label}",
             start.backup.bytes >> 20
@@ -110,7 +177,7 @@ impl Recovery {
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
         });
-        ran.await.map_err(|failure| failure.text)?;
+        ran.await?;
         self.refuse_shared_tablespaces()?;
         match self
             .beside
@@ -118,9 +185,24 @@ impl Recovery {
             .filter(|_| self.purpose == Purpose::Preview)
         {
             Some(live) => blocking_io(|| wal_directory::relocate(&self.data_dir, live))
-                .map_err(|error| error.to_string()),
+                .map_err(|error| error.to_string().into()),
             None => Ok(()),
         }
+    }
+
+    /// Removes what this recovery has restored of another backup. The directories are the user's,
+    /// and may be links or mount points. pgBackRest links a tablespace only if it found it empty.
+    fn clear_attempt(&self) -> io::Result<()> {
+        tablespaces::remove_files(&self.data_dir, self.installation.version.major)
+            .map_err(io::Error::other)?;
+        for entry in fs::read_dir(&self.data_dir)? {
+            let entry = entry?;
+            match entry.file_type()?.is_dir() {
+                true => fs::remove_dir_all(entry.path())?,
+                false => fs::remove_file(entry.path())?,
+            }
+        }
+        Ok(())
     }
 
     /// Finds where replay has to stop, and the last backup before that. An unreachable target is
@@ -238,7 +320,7 @@ impl Recovery {
             let shown = directory.display().to_string();
             let removed = tokio::task::spawn_blocking(move || fs::remove_dir_all(directory)).await;
             match removed.map_err(|error| error.to_string())? {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(format!("could not remove {shown}: {error}"));
                 }
                 _ => {}

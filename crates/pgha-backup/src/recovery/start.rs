@@ -25,6 +25,8 @@ const LATE_PUSH_SECONDS: i64 = 5;
 pub(crate) struct RestoreStart {
     pub(crate) archive: Archive,
     pub(crate) backup: Backup,
+    /// The other backups from which the target could be reached, newest first.
+    older: Vec<Backup>,
     pub(crate) history: TimelineHistory,
     /// The highest timeline in the repository. A new timeline has to be higher.
     pub(crate) highest: TimelineId,
@@ -119,7 +121,9 @@ impl RestoreStart {
         let backup = backup
             .ok_or_else(|| target_too_early_error(in_history().next(), &history))?
             .clone();
+        let is_older = |it: &&Backup| it.end < backup.end && !matches!(target, Target::Backup(_));
         Ok(Self {
+            older: in_history().rev().filter(is_older).cloned().collect(),
             oldest_backup_end: in_history()
                 .map(|backup| backup.end)
                 .min()
@@ -133,6 +137,16 @@ impl RestoreStart {
             backup,
             history,
             warning,
+        })
+    }
+
+    /// This start and those from older backups, best first: no corrupt pages, then newest.
+    pub(crate) fn alternatives(&self) -> impl Iterator<Item = Self> {
+        let mut backups = Vec::from_iter([&self.backup].into_iter().chain(&self.older));
+        backups.sort_by_key(|it| it.has_errors);
+        backups.into_iter().map(|backup| Self {
+            backup: backup.clone(),
+            ..self.clone()
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::repository::continuity::SegmentIndex;
 use crate::repository::wal::{ArchivedWal, SegmentTimes, Wal};
 
 /// Where the replay of a restore stops.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ResolvedTarget {
     pub(crate) stop: StopPoint,
     /// A record that replay has to reach.

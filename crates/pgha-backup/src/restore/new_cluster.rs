@@ -174,8 +174,10 @@ async fn recover(
     is_copy: bool,
 ) -> Result<(), String> {
     let on_progress = |text: String| eprintln!("pgha: {}", single_line(&text));
-    let (start, point) = recovery.resolve(target, start, &on_progress).await?;
-    recovery.restore(&start, &on_progress).await?;
+    let resolved = recovery.resolve(target, start, &on_progress).await?;
+    let (start, point) = recovery
+        .restore_intact(target, resolved, &on_progress)
+        .await?;
     // PostgreSQL would pick the next timeline without a history file, which files in the repository
     // may already use.
     block_timelines(

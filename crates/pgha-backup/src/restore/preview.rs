@@ -181,9 +181,11 @@ async fn stage(
         backups.preview.lock().await.take();
         clear_record(backups);
     }
-    let (start, point) = resolved?;
+    let resolved = resolved?;
     let preview = async {
-        recovery.restore(&start, &report_progress).await?;
+        let (start, point) = recovery
+            .restore_intact(&target, resolved, &report_progress)
+            .await?;
         let mut running = recovery
             .recover(&start.history, &point.stop, &report_progress)
             .await?;
