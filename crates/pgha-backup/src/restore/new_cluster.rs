@@ -221,12 +221,13 @@ fn describe(stored: &ClusterFile, settings: &StoredSettings) -> String {
         .notes
         .iter()
         .map(|(key, note)| format!("{key}: {note}"));
+    let quote = |text: &str| shlex::try_quote(text).unwrap_or_default().into_owned();
     let tags = stored.tags.iter().map(|(name, tags)| {
         let tags: Vec<_> = tags
             .iter()
-            .map(|(key, value)| format!("{key}={value}"))
+            .map(|(key, value)| format!("{}={}", quote(key), quote(value)))
             .collect();
-        format!("pgha-ctl member set {name} {}", tags.join(" "))
+        format!("pgha-ctl member set {} {}", quote(name), tags.join(" "))
     });
     let sections: [(&str, Vec<String>); 3] = [
         (
