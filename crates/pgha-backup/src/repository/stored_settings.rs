@@ -42,12 +42,14 @@ fn may_be_secret(name: &str, value: &str) -> bool {
         "dsn",
         "url",
     ];
-    let value = value.to_ascii_lowercase();
+    // libpq allows spaces around `=`.
+    let value = value.to_ascii_lowercase().replace(char::is_whitespace, "");
+    let is_limit = |own: &str| own.ends_with("_length") && value.parse::<u8>().is_ok();
     name.ends_with("command")
         || name.contains("conninfo")
         || name
             .split_once('.')
-            .is_some_and(|(_, own)| NAMES.iter().any(|word| own.contains(word)))
+            .is_some_and(|(_, own)| NAMES.iter().any(|word| own.contains(word)) && !is_limit(own))
         || value.contains("password=")
         || (value.contains("://") && value.contains('@'))
 }
@@ -173,15 +175,23 @@ mod tests {
                 "postgres.role.primary.ssl_passphrase_command",
                 "echo hunter2",
             ),
+            (
+                "postgres.parameters.app.upstream",
+                "host=a password = hunter2",
+            ),
             ("postgres.parameters.password_encryption", "md5"),
+            (
+                "postgres.parameters.passwordcheck.min_password_length",
+                "14",
+            ),
             ("require_secret", "true"),
         ]);
         assert!(!format!("{stored:?}").contains("hunter2"));
         assert_eq!(
             Vec::from_iter(stored.values.values()),
-            ["host all +staff 10.0.0.0/8 reject", "md5"]
+            ["host all +staff 10.0.0.0/8 reject", "md5", "14"]
         );
-        assert_eq!(stored.notes.len(), 4);
+        assert_eq!(stored.notes.len(), 5);
     }
 
     #[test]
