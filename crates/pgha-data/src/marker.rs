@@ -208,6 +208,11 @@ impl MarkerGuard {
         self.marker.kind
     }
 
+    /// See [`Marker::in_place`].
+    pub const fn is_in_place(&self) -> bool {
+        self.marker.in_place
+    }
+
     /// Adds the process to the marker, so that a new sidecar can kill it.
     pub fn record_process(&mut self, pid: i32) -> Result<(), MarkerError> {
         self.marker.process = JobProcess::from_pid(pid);

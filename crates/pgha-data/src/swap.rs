@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::files::{At, FileError, names_in, sibling, sync_parent};
+use crate::files::{At, FileError, names_in, remove_durably, sibling, sync_parent};
 use crate::marker::{JobKind, Marker};
 use crate::{Layout, clear_rewound, tablespaces, wal_directory};
 
@@ -59,6 +59,30 @@ pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
         fs::create_dir_all(parent).at("create", parent)?;
     }
     Ok(staging)
+}
+
+/// Frees the space of data that a failed clone in place has overwritten. Returns false, and removes
+/// nothing, unless the marker shows that. The links to other disks stay for the next clone.
+pub fn discard_overwritten(layout: &Layout, major: u32) -> Result<bool, FileError> {
+    let marker = Marker::read(&layout.run_dir).ok().flatten();
+    if !marker.is_some_and(|marker| marker.in_place) {
+        return Ok(false);
+    }
+    let (base, wal) = (layout.data_dir.join("base"), layout.data_dir.join("pg_wal"));
+    remove_durably(&layout.data_dir.join(COPIED_FILE))?;
+    tablespaces::remove_files(&layout.data_dir, major)?;
+    if base.exists() {
+        fs::remove_dir_all(&base).at("remove", &base)?;
+    }
+    // A clone would reuse an empty WAL directory, and share it with this data.
+    let status = wal.join("archive_status");
+    fs::create_dir_all(&status).at("create", &status)?;
+    for path in names_in(&wal)?.into_iter().map(|name| wal.join(name)) {
+        if path.is_file() {
+            fs::remove_file(&path).at("remove", &path)?;
+        }
+    }
+    Ok(true)
 }
 
 /// Moves `data_dir` aside and the staged directory into its place. The marker must exist meanwhile,
@@ -147,9 +171,14 @@ pub fn discard_asides(data_dir: &Path, keep: usize) {
     });
     let excess = asides.len().saturating_sub(keep);
     for (_, path) in asides.iter().take(excess) {
-        if let Err(error) = remove_tree(path) {
-            tracing::warn!(%error, "could not remove an old data directory; delete it manually to free disk space");
-        }
+        discard_aside(path);
+    }
+}
+
+/// Deletes one such directory.
+pub fn discard_aside(path: &Path) {
+    if let Err(error) = remove_tree(path) {
+        tracing::warn!(%error, "could not remove an old data directory; delete it manually to free disk space");
     }
 }
 
@@ -238,6 +267,29 @@ mod tests {
         fs::remove_file(data_dir.join("backup_label")).unwrap();
         assert!(!finish_swap(&layout, JobKind::Clone).unwrap());
         assert!(Marker::exists(&layout.run_dir).unwrap());
+    }
+
+    #[test]
+    fn only_overwritten_data_is_discarded() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            data_dir: root.path().join("postgres"),
+            run_dir: root.path().join("run"),
+            conf_dir: root.path().join("conf"),
+            socket_dir: root.path().join("run"),
+        };
+        let (base, wal) = (layout.data_dir.join("base"), root.path().join("pgha-wal-1"));
+        fs::create_dir_all(&base).unwrap();
+        fs::create_dir(&wal).unwrap();
+        fs::write(wal.join("segment"), "x").unwrap();
+        std::os::unix::fs::symlink(&wal, layout.data_dir.join("pg_wal")).unwrap();
+        let mut marker = Marker::begin(&layout.run_dir, JobKind::Clone, Epoch(1)).unwrap();
+        assert!(!discard_overwritten(&layout, 15).unwrap() && base.exists());
+        marker.mark_in_place().unwrap();
+        assert!(discard_overwritten(&layout, 15).unwrap());
+        assert!(!base.exists() && !wal.join("segment").exists());
+        let next = wal_directory::create_for_clone(&layout.data_dir).unwrap();
+        assert_eq!(next, Some(root.path().join("pgha-wal-2")));
     }
 
     fn content(dir: &Path) -> String {

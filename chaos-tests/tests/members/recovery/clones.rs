@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use pgha_harness::member::Component;
+use pgha_harness::member::{Component, Member};
 use pgha_harness::{Cluster, netns, process, wait};
 
 use super::{boot, ctl, options, repository};
@@ -183,5 +183,29 @@ async fn a_clone_resumes_and_overwrites_only_on_request() -> Result<()> {
     cluster.wait_healthy(TIMEOUT).await?;
     let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE 'added_meanwhile' = ANY (user_name)";
     ensure!(cluster.direct(&name)?.value::<i64>(rules).await? > 0);
+
+    // In place, the damage shows only after the data was overwritten.
+    let log = cluster.member(&name)?.log_text();
+    let fallbacks = log.matches("not restoring from a backup").count();
+    let path = "SELECT pg_relation_filepath('early')";
+    let path: String = cluster.direct(&name)?.value(path).await?;
+    fs::remove_file(data.join(path))?;
+    ctl(
+        &cluster,
+        &format!("reinit {name} --in-place --yes --no-wait"),
+    )
+    .await?;
+    wait::until_true("the overwritten data to go", TIMEOUT, || {
+        let log = cluster
+            .member(&name)
+            .map(Member::log_text)
+            .unwrap_or_default();
+        log.matches("not restoring from a backup").count() > fallbacks
+    })
+    .await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    until_rows(&cluster, "early", 200_000).await?;
+    ensure!(data.join("pg_wal").is_symlink());
+    ensure!(data.with_extension("aside-2").exists() && !data.with_extension("aside-3").exists());
     finish_converged(cluster).await
 }

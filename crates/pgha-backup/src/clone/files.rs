@@ -81,7 +81,11 @@ pub(super) async fn restore(
         }
         ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
     };
-    recovery.tool.run("restore", &arguments, on_output).await?;
+    let restored = recovery.tool.run("restore", &arguments, on_output).await;
+    restored.map_err(|failure| match failure.is_damaged_backup() {
+        true => format!("backup {label} is damaged: {failure}"),
+        false => failure.text,
+    })?;
     blocking_io(|| write_atomically(&directory.join(COPIED_FILE), b""))
         .map_err(|error| error.to_string())
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use pgha_core::{ClusterState, Lsn};
 use pgha_data::files::{blocking_io, remove_durably};
-use pgha_data::swap::{COPIED_FILE, clear_staging};
+use pgha_data::swap::{COPIED_FILE, clear_staging, discard_overwritten};
 use pgha_data::{
     ControlData, JobKind, Marker, check_replaceable, clear_rewound, prepare_standby, staging_dir,
     usage,
@@ -53,7 +53,12 @@ pub fn repository_cloner(node: &Arc<Node>, backups: &Arc<Backups>) -> Repository
             let Err(why) = run(&node, &backups, job).await? else {
                 return Ok(true);
             };
-            ensure!(!job.in_place && !job.cancel.is_cancelled(), "{why}");
+            ensure!(!job.cancel.is_cancelled(), "{why}");
+            let server = job.worker.server();
+            let major = server.installation().version.major;
+            let is_discarded = blocking_io(|| discard_overwritten(&server.layout, major))?;
+            // A base backup would not fit beside data that is still whole.
+            ensure!(is_discarded || !job.in_place, "{why}");
             tracing::info!(
                 why,
                 "not restoring from a backup; cloning from the source instead"

@@ -76,12 +76,17 @@ pub fn install_clone(
     mut marker: MarkerGuard,
 ) -> Result<Option<PathBuf>, JobError> {
     marker.mark_staged()?;
-    let aside = swap_in(&layout.data_dir)?;
+    let mut aside = swap_in(&layout.data_dir)?;
+    // It must not displace an earlier directory that is worth keeping.
+    let overwritten = aside.take_if(|_| marker.is_in_place());
     if let Some(aside) = &aside {
         tracing::info!(path = %aside.display(), "moved the previous data directory aside");
     }
     clear_rewound(&layout.run_dir)?;
     marker.finish()?;
+    if let Some(path) = overwritten {
+        pgha_data::swap::discard_aside(&path);
+    }
     discard_asides(&layout.data_dir, ASIDES_KEPT);
     Ok(aside)
 }
