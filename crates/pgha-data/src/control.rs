@@ -9,7 +9,7 @@ use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::Installation;
-use crate::files::{At, FileError};
+use crate::files::{At, FileError, blocking_io};
 
 /// `PG_CONTROL_FILE_SIZE`, versions 10 to 19.
 const CONTROL_FILE_BYTES: u64 = 8192;
@@ -136,7 +136,7 @@ pub enum ControlError {
 }
 
 impl ControlData {
-    /// Runs `pg_controldata` on a data directory. Blocks for some milliseconds.
+    /// Runs `pg_controldata` on a data directory. Only the calling task waits for it.
     pub fn read(installation: &Installation, data_dir: &Path) -> Result<Self, ControlError> {
         let program = installation.binary("pg_controldata");
         let failed = |reason: String| ControlError::Run {
@@ -144,12 +144,9 @@ impl ControlData {
             data_dir: data_dir.to_owned(),
             reason,
         };
-        let output = Command::new(&program)
-            .arg("-D")
-            .arg(data_dir)
-            .env("LC_ALL", "C")
-            .output()
-            .map_err(|error| failed(error.to_string()))?;
+        let mut command = Command::new(&program);
+        command.arg("-D").arg(data_dir).env("LC_ALL", "C");
+        let output = blocking_io(|| command.output()).map_err(|error| failed(error.to_string()))?;
         let stderr = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
         match output.status.code() {
             Some(0) => Self::from_output(&String::from_utf8_lossy(&output.stdout), &stderr()),

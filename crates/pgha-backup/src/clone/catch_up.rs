@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use pgha_data::existing::stored_slots;
+use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
 
@@ -36,7 +37,7 @@ async fn run(node: &Node, backups: &Backups, job: &JobContext) -> Result<(), Str
     let data_dir = server.layout.data_dir.clone();
     // Without it PostgreSQL would start as a primary.
     pgha_data::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
-    drop_logical_slots(&data_dir)
+    blocking_io(|| drop_logical_slots(&data_dir))
         .map_err(|error| format!("could not drop a logical slot: {error}"))?;
     wal::replay(
         node,

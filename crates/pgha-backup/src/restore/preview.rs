@@ -13,6 +13,7 @@ use pgha_core::lineage::Lineage;
 use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
 use pgha_core::report::Restored;
 use pgha_core::{ForkId, Lsn, TimelineId};
+use pgha_data::files::blocking_io;
 use pgha_data::restored::is_installed;
 use pgha_data::{ControlData, is_mount_point, restored_dir, truncate_wal_at, write_atomically};
 use pgha_node::context::Node;
@@ -258,13 +259,9 @@ pub(crate) async fn finalize(
         .map_err(|error| error.to_string())?;
     let control =
         ControlData::read(&server.installation(), &restored).map_err(|error| error.to_string())?;
-    truncate_wal_at(
-        &restored,
-        record.timeline,
-        record.end,
-        control.wal_segment_bytes,
-    )
-    .map_err(|error| error.to_string())
+    let bytes = control.wal_segment_bytes;
+    blocking_io(|| truncate_wal_at(&restored, record.timeline, record.end, bytes))
+        .map_err(|error| error.to_string())
 }
 
 /// Fails while the cluster is switching to the restored data, or back.
