@@ -136,6 +136,10 @@ struct BackupState {
     pending_since: Option<Instant>,
     /// The tokens that this cluster has written to the repository, oldest first.
     tokens: VecDeque<u64>,
+    /// The token of a write that has not been confirmed.
+    unwritten_token: Option<u64>,
+    /// Why the owner's last renewal of its record failed.
+    renewal_error: Option<String>,
     keeps_other_history: bool,
     /// The last scan since this primary began to archive.
     coverage: Option<Coverage>,

@@ -166,3 +166,17 @@ async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
     production.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_owner_archives_although_its_record_cannot_be_renewed() -> Result<()> {
+    let cluster = with_backup(options(2)).await?;
+    let find = [&repository(&cluster), "-name", "pgha-owner.json"];
+    let record = run_ok(Command::new("find").args(find))?;
+    fs::create_dir(format!("{}.pgbackrest.tmp", record.trim()))?;
+    ctl(&cluster, "wait").await?;
+    ctl(&cluster, "switchover --yes").await?;
+    ctl(&cluster, "backup check").await?;
+    until_finding(&cluster, "problem", "cannot be renewed").await?;
+    cluster.finish();
+    Ok(())
+}

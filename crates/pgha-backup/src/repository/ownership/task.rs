@@ -164,7 +164,13 @@ async fn poll(
         .forks
         .get(&timeline)
         .map(|fork| fork.fork_id.clone());
-    write(node, backups, &archive, &mut record).await?;
+    let written = write(node, backups, &archive, &mut record).await;
+    // The record still names this cluster, and nobody has asked.
+    let renewal_error = match written {
+        Err(why) if next == Next::Keep && primary_state(node).is_some() => Some(why),
+        written => written.map(|()| None)?,
+    };
+    backups.state().renewal_error = renewal_error;
     *owner = Owner::default();
     let start = record.start();
     if contents.highest < start && state.timeline_min < Some(start) {
@@ -219,7 +225,11 @@ async fn write(
     record: &mut OwnerRecord,
 ) -> Result<(), String> {
     primary_state(node).ok_or("this member is no longer the primary")?;
-    record.token = rand::random();
+    // Failed writes share a token, or they would push the valid one out of the members' memory.
+    record.token = *backups
+        .state()
+        .unwritten_token
+        .get_or_insert_with(rand::random);
     record.primary = format!(
         "{} at {}",
         node.config.name, node.config.advertised.postgres
@@ -228,7 +238,8 @@ async fn write(
     // First, because a write that fails may take effect nevertheless.
     backups.add_token(record.token);
     archive.store(FILE, record).await?;
-    backups.state().keeps_other_history = record.keeps_other_history;
+    let mut state = backups.state();
+    (state.unwritten_token, state.keeps_other_history) = (None, record.keeps_other_history);
     Ok(())
 }
 
