@@ -11,6 +11,7 @@
 
 mod archive_command;
 mod clone;
+mod conf;
 mod findings;
 mod list;
 mod receive;
@@ -23,7 +24,6 @@ mod service;
 mod sql;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -35,10 +35,8 @@ use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
 use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_binary, read_file};
-use pgha_postgres::session::SIDECAR_ROLE;
+use pgha_pgbackrest::{Backup, Options, Pgbackrest, Stanza, find_binary};
 use pgha_raft::StateView;
-use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -417,65 +415,9 @@ fn now() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
-/// The pgBackRest configuration for this member.
-fn conf(config: &Config, own: &BackupConfig) -> Conf {
-    let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
-    let (program, socket) = (quoted(&own_binary()), quoted(&remote::socket(config)));
-    let server = || Server {
-        data_dir: config.postgres.data_dir.clone(),
-        port: config.postgres.listen.port(),
-        socket_dir: config.postgres.socket_dir.clone(),
-        user: SIDECAR_ROLE.to_owned(),
-    };
-    Conf {
-        directory: own.directory.clone(),
-        stanza: config.cluster.clone(),
-        member: config.name.to_string(),
-        repository: own.repository.clone(),
-        retention: own.retention,
-        options: own.options.clone(),
-        credentials: own.credentials.clone(),
-        server: (!config.witness).then(server),
-        remote: format!("{program} backup-remote {socket}"),
-    }
-}
-
-/// Reloads the credentials file, which operators may change while pgha runs.
-fn reload_credentials(config: &Config, backups: &Backups) {
-    let own = &backups.config;
-    let Some(file) = &own.credentials_file else {
-        return;
-    };
-    let credentials = match read_file(file) {
-        Ok(credentials) => credentials,
-        Err(why) => {
-            return tracing::warn!(
-                why,
-                "could not reload the backup repository credentials; keeping the current ones"
-            );
-        }
-    };
-    if backups.state().credentials == credentials {
-        return;
-    }
-    let conf = Conf {
-        credentials: credentials.clone(),
-        ..conf(config, own)
-    };
-    match conf.write() {
-        Ok(()) => {
-            tracing::info!("reloaded the backup repository credentials");
-            backups.state().credentials = credentials;
-        }
-        Err(error) => {
-            tracing::warn!(%error, "could not write the new backup repository credentials");
-        }
-    }
-}
-
 /// Writes the pgBackRest configuration and starts this member's backup tasks.
 pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
-    let written = conf(&node.config, &backups.config).write();
+    let written = conf::conf(&node.config, &backups.config).write();
     written.with_context(|| {
         format!(
             "could not write the pgBackRest configuration in {}",

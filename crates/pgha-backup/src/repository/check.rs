@@ -10,7 +10,8 @@ use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing_since, is_known_repository, record_repository};
 use tokio::time::Instant;
 
-use crate::{Backups, BoxedProgressFn, reload_credentials};
+use crate::conf::reload_credentials;
+use crate::{Backups, BoxedProgressFn};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(60);

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use pgha_config::Config;
 use pgha_node::context::Node;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, RemoteStream, bytes, receive, send};
 use pgha_proto::v1;
@@ -23,13 +22,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use crate::Backups;
+use crate::conf::remote_socket;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-
-pub(crate) fn socket(config: &Config) -> PathBuf {
-    config.run_dir().join("backup")
-}
 
 /// The arguments that pgBackRest would pass to ssh.
 #[derive(Args)]
@@ -93,7 +89,7 @@ fn forward(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
 
 /// Accepts connections from `pgha backup-remote`.
 pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
-    let path = socket(&node.config);
+    let path = remote_socket(&node.config);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
     let shared = Arc::clone(node);

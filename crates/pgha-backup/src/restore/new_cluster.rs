@@ -19,11 +19,12 @@ use pgha_data::timeline::block_timelines;
 use pgha_node::postgres::find_binaries;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_binary};
 
+use crate::conf::conf;
 use crate::recovery::start::{RestoreStart, last_before};
 use crate::recovery::{Purpose, Recovery};
 use crate::repository::cluster_file::{self, ClusterFile, LIBRARIES};
 use crate::repository::stored_settings::StoredSettings;
-use crate::{REPOSITORY_TIMEOUT, conf, run_main, sql};
+use crate::{REPOSITORY_TIMEOUT, run_main, sql};
 
 /// Arguments of `pgha restore`.
 #[derive(Args)]
