@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_core::report::{BackupReport, Finding, Restored};
-use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing_since, gap};
@@ -30,7 +29,7 @@ pub(crate) fn all(backups: &Backups, is_primary: bool) -> BTreeMap<String, (Stri
         found.insert(name.to_owned(), (text, hint.to_owned()));
     };
     // Before taking the lock, for which other tasks would wait as long as the disk stalls.
-    let files = is_primary.then(|| blocking_io(|| (failing_since(directory), gap(directory))));
+    let files = is_primary.then(|| (failing_since(directory), gap(directory)));
     let known = backups.state();
     if let Some(why) = known
         .read_error

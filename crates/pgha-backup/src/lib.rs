@@ -22,6 +22,7 @@ mod restore;
 mod schedule;
 mod service;
 mod sql;
+mod tasks;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::process::ExitCode;
@@ -428,19 +429,23 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     if node.server.is_some() {
         // This disk may be a snapshot of a primary that was archiving.
         pgha_pgbackrest::archive::suspend(&backups.config.directory);
-        node.supervise(
+        tasks::supervise(
+            node,
             "backup owner",
             ownership::run(Arc::clone(node), Arc::clone(backups)),
         );
-        node.supervise(
+        tasks::supervise(
+            node,
             "recovery windows",
             windows::watch(Arc::clone(node), Arc::clone(backups)),
         );
-        node.supervise(
+        tasks::supervise(
+            node,
             "backup repository",
             check::watch(Arc::clone(node), Arc::clone(backups)),
         );
-        node.supervise(
+        tasks::supervise(
+            node,
             "backup scheduler",
             schedule::run(Arc::clone(node), Arc::clone(backups)),
         );

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgha_data::files::blocking_io;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::archive::failing_since;
 use pgha_pgbackrest::{Backup, Stanza};
@@ -135,12 +134,10 @@ pub(crate) async fn check(
     backups.repository_changed.notify_one();
     wait_until_archiving(node, backups, is_operator).await?;
     let checked = backups.tool.run("check", &[], |_| {}).await;
-    checked.map_err(
-        |failure| match blocking_io(|| failing_since(&backups.config.directory)) {
-            Some((_, why)) => format!("{}: {why}", failure.text),
-            None => failure.text,
-        },
-    )?;
+    checked.map_err(|failure| match failing_since(&backups.config.directory) {
+        Some((_, why)) => format!("{}: {why}", failure.text),
+        None => failure.text,
+    })?;
     let repository = &backups.config.repository;
     Ok(format!(
         "WAL archiving from the primary to {repository} works"

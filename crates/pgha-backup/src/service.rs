@@ -29,7 +29,7 @@ use crate::restore::accept;
 use crate::restore::preview;
 use crate::schedule::create::{self, Plan, RemotePrimary};
 use crate::schedule::restore_test;
-use crate::{Backups, BoxedProgressFn, list};
+use crate::{Backups, BoxedProgressFn, list, tasks};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -213,13 +213,9 @@ impl Backup for BackupService {
                 return listed;
             }
         }
-        let listed = list::list(
-            &self.node,
-            self.backups()?,
-            self.node.require_joined()?,
-            request.into_inner(),
-        )
-        .await;
+        let (backups, joined) = (self.backups()?, self.node.require_joined()?);
+        let listed = list::list(&self.node, backups, joined, request.into_inner());
+        let listed = tasks::off_worker(listed).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
@@ -263,7 +259,7 @@ impl Backup for BackupService {
         let on_progress: BoxedProgressFn =
             Box::new(move |text| send_progress(&progress_sender, text));
         let task = start_task(&node, &request).await?;
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if request.what() == What::Accept {
                 return accept::run(&node, &backups, &request.by, &sender).await;
             }

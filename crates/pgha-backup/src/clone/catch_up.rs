@@ -11,20 +11,20 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use pgha_data::existing::stored_slots;
-use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
 
 use super::wal::{self, ReplayTarget};
 use crate::Backups;
 use crate::recovery::{Purpose, Recovery};
+use crate::tasks::off_worker;
 
 /// Returns the hook that replays missing WAL from the repository.
 pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
     let (node, backups) = (Arc::clone(node), Arc::clone(backups));
     Arc::new(move |job| {
         let (node, backups) = (Arc::clone(&node), Arc::clone(&backups));
-        Box::pin(async move { run(&node, &backups, job).await })
+        Box::pin(off_worker(async move { run(&node, &backups, job).await }))
     })
 }
 
@@ -37,7 +37,7 @@ async fn run(node: &Node, backups: &Backups, job: &JobContext) -> Result<(), Str
     let data_dir = server.layout.data_dir.clone();
     // Without it PostgreSQL would start as a primary.
     pgha_data::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
-    blocking_io(|| drop_logical_slots(&data_dir))
+    drop_logical_slots(&data_dir)
         .map_err(|error| format!("could not drop a logical slot: {error}"))?;
     wal::replay(
         node,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::backlog::Backlog;
 use pgha_core::text::human_bytes;
-use pgha_data::files::{At, blocking_io, remove_durably};
+use pgha_data::files::{At, remove_durably};
 use pgha_data::swap::COPIED_FILE;
 use pgha_data::{FileError, tablespaces, wal_directory, write_atomically};
 use pgha_guard::clock;
@@ -45,8 +45,7 @@ pub(super) async fn restore(
 ) -> Result<(), String> {
     let (directory, label) = (&recovery.data_dir, &backup.label);
     let live = &job.worker.server().layout.data_dir;
-    let mut arguments =
-        blocking_io(|| prepare(directory, live, tablespaces)).map_err(|error| error.to_string())?;
+    let mut arguments = prepare(directory, live, tablespaces).map_err(|error| error.to_string())?;
     for option in RESET {
         if !arguments
             .iter()
@@ -86,8 +85,7 @@ pub(super) async fn restore(
         true => format!("backup {label} is damaged: {failure}"),
         false => failure.text,
     })?;
-    blocking_io(|| write_atomically(&directory.join(COPIED_FILE), b""))
-        .map_err(|error| error.to_string())
+    write_atomically(&directory.join(COPIED_FILE), b"").map_err(|error| error.to_string())
 }
 
 /// Prepares archive recovery, which unlike a standby fails at a missing file. No process may be

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use pgha_core::{ClusterState, Lsn};
-use pgha_data::files::{blocking_io, remove_durably};
+use pgha_data::files::remove_durably;
 use pgha_data::swap::{COPIED_FILE, clear_staging, discard_overwritten};
 use pgha_data::{
     ControlData, JobKind, Marker, check_replaceable, clear_rewound, prepare_standby, staging_dir,
@@ -30,6 +30,7 @@ use crate::recovery::start::RestoreStart;
 use crate::recovery::target::check_continuous;
 use crate::recovery::{Purpose, Recovery};
 use crate::repository::wal::ArchivedWal;
+use crate::tasks::off_worker;
 use crate::{Backups, REPOSITORY_TIMEOUT};
 use wal::{ReplayTarget, unless_cancelled};
 
@@ -49,14 +50,14 @@ pub fn repository_cloner(node: &Arc<Node>, backups: &Arc<Backups>) -> Repository
     let (node, backups) = (Arc::clone(node), Arc::clone(backups));
     Arc::new(move |job| {
         let (node, backups) = (Arc::clone(&node), Arc::clone(&backups));
-        Box::pin(async move {
+        Box::pin(off_worker(async move {
             let Err(why) = run(&node, &backups, job).await? else {
                 return Ok(true);
             };
             ensure!(!job.cancel.is_cancelled(), "{why}");
             let server = job.worker.server();
             let major = server.installation().version.major;
-            let is_discarded = blocking_io(|| discard_overwritten(&server.layout, major))?;
+            let is_discarded = discard_overwritten(&server.layout, major)?;
             // A base backup would not fit beside data that is still whole.
             ensure!(is_discarded || !job.in_place, "{why}");
             tracing::info!(
@@ -65,7 +66,7 @@ pub fn repository_cloner(node: &Arc<Node>, backups: &Arc<Backups>) -> Repository
             );
             node.send(Event::FromRepository(false));
             Ok(false)
-        })
+        }))
     })
 }
 
@@ -77,8 +78,8 @@ async fn run(
 ) -> anyhow::Result<Result<(), String>> {
     let server = job.worker.server();
     let (layout, staging) = (&server.layout, staging_dir(&server.layout.data_dir));
-    let is_overwritten = blocking_io(|| Marker::read(&layout.run_dir))
-        .is_ok_and(|it| it.is_some_and(|it| it.in_place));
+    let is_overwritten =
+        Marker::read(&layout.run_dir).is_ok_and(|it| it.is_some_and(|it| it.in_place));
     let in_place = job.in_place || is_overwritten;
     let directory = if in_place {
         layout.data_dir.clone()
@@ -89,7 +90,7 @@ async fn run(
     if job.state.source.is_some() || !(in_place || job.may_use_repository) {
         return Ok(Err("this member has to clone another one".to_owned()));
     }
-    let resumes = is_overwritten || !in_place && blocking_io(|| files::has_begun(&directory));
+    let resumes = is_overwritten || !in_place && files::has_begun(&directory);
     if !resumes
         && !in_place
         && let Err(why) = unless_cancelled(job, check_size(backups)).await
@@ -112,7 +113,7 @@ async fn run(
         if let Err(why) = unless_cancelled(job, clone.check()).await {
             return Ok(Err(format!("{why}; the data was not changed")));
         }
-        blocking_io(|| clear_staging(&layout.data_dir))?;
+        clear_staging(&layout.data_dir)?;
         remove_durably(&layout.data_dir.join(COPIED_FILE))?;
     }
     let mut marker = Marker::begin(&layout.run_dir, JobKind::Clone, job.state.epoch)?;
@@ -129,7 +130,7 @@ async fn run(
         clear_rewound(&layout.run_dir)?;
         marker.finish()?;
     } else {
-        blocking_io(|| install_clone(layout, marker))?;
+        install_clone(layout, marker)?;
     }
     outcome
 }
@@ -224,8 +225,7 @@ impl Cloner<'_> {
             if self.job.cancel.is_cancelled() {
                 bail!("{why}");
             }
-            let measured = directory.clone();
-            let bytes = tokio::task::spawn_blocking(move || usage::total_bytes(&measured)).await?;
+            let bytes = usage::total_bytes(directory);
             let progress = Some((self.control().map(|it| replayed(&it)), bytes));
             // A base backup needs a primary too.
             if progress > furthest || wal::primary(self.node).is_none() {
@@ -273,7 +273,7 @@ impl Cloner<'_> {
             };
             target = unless_cancelled(job, restore).await?;
         }
-        blocking_io(|| files::prepare_recovery(recovery)).map_err(|error| error.to_string())?;
+        files::prepare_recovery(recovery).map_err(|error| error.to_string())?;
         wal::replay(node, job, recovery, &target).await?;
         Ok(target.is_retained(node, self.state().settings.use_slots))
     }
@@ -285,12 +285,10 @@ impl Cloner<'_> {
             data_dir,
             ..
         } = &self.recovery;
-        blocking_io(|| {
-            data_dir
-                .join(COPIED_FILE)
-                .exists()
-                .then(|| ControlData::read(installation, data_dir).ok())?
-        })
+        let is_copied = data_dir.join(COPIED_FILE).exists();
+        is_copied
+            .then(|| ControlData::read(installation, data_dir).ok())
+            .flatten()
     }
 
     /// Whether the data is in the cluster's timeline history (P7), and not older than the newest

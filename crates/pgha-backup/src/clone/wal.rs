@@ -8,7 +8,6 @@ use pgha_core::backlog::Backlog;
 use pgha_core::decide::slot_name;
 use pgha_core::report::MemberReport;
 use pgha_core::state::PrimaryRecord;
-use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, segment_number};
 use pgha_guard::clock;
 use pgha_node::context::Node;
@@ -123,7 +122,7 @@ pub(super) async fn replay(
         .tool
         .directory
         .join(format!("spool/archive/{}/in", recovery.tool.stanza));
-    let _ = blocking_io(|| fs::remove_dir_all(&prefetched));
+    let _ = fs::remove_dir_all(&prefetched);
     let mut running = recovery
         .clone()
         .spawn_instance(&target.start.history, &StopPoint::After(target.end))?;
@@ -133,7 +132,7 @@ pub(super) async fn replay(
     kill_processes_in(std::slice::from_ref(&recovery.data_dir))
         .await
         .map_err(|error| error.to_string())?;
-    let _ = blocking_io(|| fs::remove_dir_all(&prefetched));
+    let _ = fs::remove_dir_all(&prefetched);
     replayed
 }
 
@@ -143,7 +142,7 @@ async fn watch(
     running: &mut RecoveryInstance,
 ) -> Result<(), String> {
     let recovery = &running.recovery;
-    let control = blocking_io(|| ControlData::read(&recovery.installation, &recovery.data_dir));
+    let control = ControlData::read(&recovery.installation, &recovery.data_dir);
     let segment = control
         .map_err(|error| error.to_string())?
         .wal_segment_bytes;

@@ -6,7 +6,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use pgha_data::files::blocking_io;
 use pgha_data::{tablespaces, wal_directory};
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
@@ -119,7 +118,7 @@ impl Recovery {
         if self.purpose != Purpose::NewCluster {
             self.remove().await?;
         } else if copied.is_some() {
-            let cleared = blocking_io(|| self.clear_attempt());
+            let cleared = self.clear_attempt();
             cleared
                 .map_err(|error| format!("could not clear {}: {error}", self.data_dir.display()))?;
         }
@@ -184,7 +183,7 @@ impl Recovery {
             .as_ref()
             .filter(|_| self.purpose == Purpose::Preview)
         {
-            Some(live) => blocking_io(|| wal_directory::relocate(&self.data_dir, live))
+            Some(live) => wal_directory::relocate(&self.data_dir, live)
                 .map_err(|error| error.to_string().into()),
             None => Ok(()),
         }
@@ -307,8 +306,7 @@ impl Recovery {
         let wal = |data_dir: &PathBuf| fs::canonicalize(data_dir.join("pg_wal")).ok();
         let live = self.beside.as_ref().and_then(wal);
         if live.is_some() && live != wal(&self.data_dir) {
-            blocking_io(|| wal_directory::remove(&self.data_dir))
-                .map_err(|error| error.to_string())?;
+            wal_directory::remove(&self.data_dir).map_err(|error| error.to_string())?;
         }
         let links = fs::read_dir(self.data_dir.join("pg_tblspc"));
         let links = links.into_iter().flatten().flatten();

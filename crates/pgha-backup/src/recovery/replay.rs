@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_data::control::ClusterState;
-use pgha_data::files::blocking_io;
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::timeline::{correct_history, history_path, parse_history};
 use pgha_data::{ControlData, FileError, remove_lock_records, tablespaces};
@@ -188,7 +187,7 @@ impl Recovery {
     fn unlock(&self, end: Lsn) -> Result<(), String> {
         let control = ControlData::read(&self.installation, &self.data_dir);
         let control = control.map_err(|error| error.to_string())?;
-        let unlocked = blocking_io(|| remove_lock_records(&self.data_dir, control.redo, end));
+        let unlocked = remove_lock_records(&self.data_dir, control.redo, end);
         unlocked.map_err(|error| error.to_string())
     }
 

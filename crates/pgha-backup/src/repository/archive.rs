@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgha_core::TimelineId;
-use pgha_data::files::blocking_io;
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Failure, Pgbackrest, Stanza};
 use serde::Serialize;
@@ -155,7 +154,7 @@ impl Archive {
     ) -> Result<(), String> {
         let text = serde_json::to_vec_pretty(value).map_err(|error| error.to_string())?;
         let file = self.tool.directory.join(name);
-        blocking_io(|| std::fs::write(&file, text))
+        std::fs::write(&file, text)
             .map_err(|error| format!("could not write {}: {error}", file.display()))?;
         Ok(self.tool.push(&file, TIMEOUT).await?)
     }

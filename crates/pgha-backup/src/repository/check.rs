@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_data::effective_user_name;
-use pgha_data::files::blocking_io;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing_since, is_known_repository, record_repository};
@@ -21,7 +20,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
     loop {
-        blocking_io(|| reload_credentials(&node.config, &backups));
+        reload_credentials(&node.config, &backups);
         if let Some(joined) = node.joined() {
             backups.set_cluster(&joined.raft.state().borrow().state);
         }
@@ -36,8 +35,7 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
         let until = Instant::now() + pause;
         // Archiving that starts to fail may indicate a lost repository.
         while Instant::now() < until
-            && blocking_io(|| failing_since(&backups.config.directory))
-                .is_none_or(|_| pause < POLL_INTERVAL)
+            && failing_since(&backups.config.directory).is_none_or(|_| pause < POLL_INTERVAL)
         {
             tokio::select! {
                 () = tokio::time::sleep(pause.min(RETRY_DELAY)) => {}
@@ -64,7 +62,7 @@ async fn check_on_primary(backups: &Backups) -> Duration {
     };
     let directory = &backups.config.directory;
     if stanza.exists {
-        blocking_io(|| record_repository(directory, &backups.config.repository.to_string()));
+        record_repository(directory, &backups.config.repository.to_string());
         if !stanza.is_partial {
             return POLL_INTERVAL;
         }
@@ -101,7 +99,7 @@ async fn upgrade_stanza(backups: &Backups) -> Result<(), String> {
 /// point of an unmounted disk, and backups would go to the wrong disk.
 pub(crate) fn lost_repository_error(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
-    let was_there = blocking_io(|| is_known_repository(&backups.config.directory, &repository));
+    let was_there = is_known_repository(&backups.config.directory, &repository);
     was_there.then(|| {
         "the repository is empty but previously had backups: mount it, or run `pgha-ctl backup \
          now` to reinitialize it"
@@ -184,7 +182,7 @@ async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
     };
     if stanza.exists {
         let config = &backups.config;
-        blocking_io(|| record_repository(&config.directory, &config.repository.to_string()));
+        record_repository(&config.directory, &config.repository.to_string());
     }
     // WAL file names of older timelines sort before those of newer ones.
     if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use pgha_data::files::blocking_io;
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use serde::{Deserialize, Serialize};
@@ -59,7 +58,7 @@ pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> 
     if file == stored && !stored.control.is_empty() {
         return Ok(());
     }
-    let control = blocking_io(|| fs::read(server.layout.data_dir.join(CONTROL_FILE)));
+    let control = fs::read(server.layout.data_dir.join(CONTROL_FILE));
     file.control = BASE64_STANDARD
         .encode(control.map_err(|error| format!("could not read {CONTROL_FILE}: {error}"))?);
     archive.store(FILE, &file).await
@@ -72,9 +71,7 @@ pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
         .args(["-C", LIBRARIES, "-D"])
         .arg(&server.layout.data_dir)
         .current_dir("/");
-    let output = blocking_io(|| postgres.output())
-        .ok()
-        .filter(|it| it.status.success())?;
+    let output = postgres.output().ok().filter(|it| it.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -86,10 +83,8 @@ pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>, St
         return Ok(None);
     };
     let directory = archive.tool.directory.join("control");
-    let written = blocking_io(|| {
-        fs::create_dir_all(directory.join("global"))
-            .and_then(|()| fs::write(directory.join(CONTROL_FILE), control))
-    });
+    let written = fs::create_dir_all(directory.join("global"))
+        .and_then(|()| fs::write(directory.join(CONTROL_FILE), control));
     written.map_err(|error| format!("could not write in {}: {error}", directory.display()))?;
     Ok(Some(directory))
 }

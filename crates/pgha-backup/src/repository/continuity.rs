@@ -95,8 +95,6 @@ impl SegmentIndex {
                 Some((scan, _)) if *scan == self.scan => return Ok(number),
                 _ => self.list(archive, &[directory]).await?,
             }
-            // The sidecar's other tasks must not wait for a large archive.
-            tokio::task::consume_budget().await;
         }
     }
 

@@ -2,6 +2,11 @@
 //! traffic goes through the sidecars, which authenticate each other with the cluster's
 //! certificates.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these tasks only copy between sockets and pipes, and do so for every chunk"
+)]
+
 use std::io::{BufRead as _, BufReader as StdReader, Read, Write};
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::PathBuf;

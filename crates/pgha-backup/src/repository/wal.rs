@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::Lsn;
-use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, Installation, TimedRecord, WalFiles, segment_name};
 
 use crate::repository::archive::Archive;
@@ -54,10 +53,7 @@ impl ArchivedWal {
         data_dir: &Path,
     ) -> Result<Option<Self>, String> {
         let read = |directory: PathBuf| {
-            Some((
-                blocking_io(|| ControlData::read(installation, &directory)).ok()?,
-                directory,
-            ))
+            Some((ControlData::read(installation, &directory).ok()?, directory))
         };
         let control = match read(data_dir.to_owned()) {
             None => cluster_file::control_dir(archive).await?.and_then(read),
@@ -98,9 +94,8 @@ impl ArchivedWal {
             found => found?,
         };
         if is_found {
-            let file = blocking_io(|| {
-                File::open(&fetched).and_then(|file| fs::remove_file(&fetched).map(|()| file))
-            });
+            let file =
+                File::open(&fetched).and_then(|file| fs::remove_file(&fetched).map(|()| file));
             return file
                 .map(Some)
                 .map_err(|error| format!("{}: {error}", fetched.display()));
@@ -117,7 +112,7 @@ impl ArchivedWal {
         // The last record of a file may end in the next one.
         self.open.retain(number..=number + 1);
         self.open.add(number, file);
-        let (times, is_complete) = blocking_io(|| self.open.timed_records(number));
+        let (times, is_complete) = self.open.timed_records(number);
         SegmentTimes { times, is_complete }
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::TimelineId;
-use pgha_data::files::blocking_io;
 use pgha_data::segment_number;
 use pgha_data::timeline::read_history;
 use pgha_node::context::Node;
@@ -129,7 +128,8 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
     let name = |number| history.segment_name(number, bytes);
     // The primary still has the newest segments, which saves their download.
     let local = |number| {
-        blocking_io(|| File::open(data_dir.join("pg_wal").join(name(number))).ok())
+        File::open(data_dir.join("pg_wal").join(name(number)))
+            .ok()
             .filter(|_| is_archiving)
     };
     let mut coverage = Coverage {
@@ -187,11 +187,9 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
 /// The first segment that the primary has yet to archive, and the one that it writes.
 async fn pending_segments(server: &LocalPostgres) -> Result<(u64, u64), String> {
     let (end, bytes) = sql::wal_end(server).await?;
-    let waiting = blocking_io(|| {
-        waiting_names(&server.layout.data_dir)
-            .filter_map(|name| segment_number(&name, bytes))
-            .min()
-    });
+    let waiting = waiting_names(&server.layout.data_dir)
+        .filter_map(|name| segment_number(&name, bytes))
+        .min();
     let current = end.0 / bytes;
     Ok((waiting.map_or(current, |first| first.min(current)), current))
 }
@@ -201,7 +199,7 @@ async fn history(
     data_dir: &Path,
     timeline: TimelineId,
 ) -> Result<TimelineHistory, String> {
-    match blocking_io(|| read_history(data_dir, timeline)) {
+    match read_history(data_dir, timeline) {
         Ok(ancestors) => Ok(TimelineHistory::new(timeline, ancestors)),
         Err(_) => archive.history(timeline).await,
     }

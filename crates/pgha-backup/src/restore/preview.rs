@@ -13,7 +13,6 @@ use pgha_core::lineage::Lineage;
 use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
 use pgha_core::report::Restored;
 use pgha_core::{ForkId, Lsn, TimelineId};
-use pgha_data::files::blocking_io;
 use pgha_data::restored::is_installed;
 use pgha_data::{ControlData, is_mount_point, restored_dir, truncate_wal_at, write_atomically};
 use pgha_node::context::Node;
@@ -28,7 +27,7 @@ use crate::recovery::start::RestoreStart;
 use crate::recovery::{PORT, Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
 use crate::repository::timeline::TimelineHistory;
 use crate::requests::archive_all;
-use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now};
+use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now, tasks};
 
 const FILE: &str = "restored.json";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -260,7 +259,7 @@ pub(crate) async fn finalize(
     let control =
         ControlData::read(&server.installation(), &restored).map_err(|error| error.to_string())?;
     let bytes = control.wal_segment_bytes;
-    blocking_io(|| truncate_wal_at(&restored, record.timeline, record.end, bytes))
+    truncate_wal_at(&restored, record.timeline, record.end, bytes)
         .map_err(|error| error.to_string())
 }
 
@@ -302,7 +301,7 @@ pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
         Some(record) if !record.is_placed && is_gone() => clear_record(backups),
         None if is_staged() => {
             let recovery = recovery(server, backups);
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 if let Err(why) = recovery.remove().await {
                     tracing::debug!(why, "could not remove an unfinished restore");
                 }

@@ -11,7 +11,6 @@ use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
 use pgha_data::config::INCLUDE_FILE;
-use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Joined, Node};
 use pgha_pgbackrest::archive::{last_archived, record_archived, record_no_archive};
 use pgha_pgbackrest::{Backup, Kind};
@@ -20,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::repository::ownership::Archiving;
 use crate::restore::preview;
-use crate::{BACKUP_RUNNING, Backups, findings, now};
+use crate::{BACKUP_RUNNING, Backups, findings, now, tasks};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
@@ -33,8 +32,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
     let mut reported = None;
     loop {
         if let Some(joined) = node.joined() {
-            // Both use the archiver's state files.
-            let report = blocking_io(|| backups.report(poll(&node, joined, &backups)));
+            let report = backups.report(poll(&node, joined, &backups));
             findings::publish_warning(&node, &backups);
             if reported.as_ref() != Some(&report)
                 && node.send(Event::Backup(Box::new(report.clone())))
@@ -93,7 +91,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         if let Archiving::On(timeline) = known.archiving
             && known.timeline.replace(timeline) != Some(timeline)
         {
-            tokio::spawn(archive_first_segment(Arc::clone(backups), timeline));
+            tasks::spawn(archive_first_segment(Arc::clone(backups), timeline));
         }
         if std::mem::replace(&mut known.configuration, configuration) != configuration {
             backups.scan_due.notify_one();
@@ -132,7 +130,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
 async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     tokio::time::sleep(FIRST_SEGMENT_DELAY).await;
     let prefix = format!("{:08X}", timeline.0);
-    let archived = blocking_io(|| last_archived(&backups.config.directory));
+    let archived = last_archived(&backups.config.directory);
     let is_behind = archived.is_some_and(|(name, _)| name < prefix);
     let is_primary = backups.state().is_primary;
     if is_behind
@@ -189,13 +187,13 @@ fn start_due_job(
             return;
         };
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             // The outcome is logged and reported to all members.
             let _ = create::take_backup(&node, &backups, job, Some(kind), Box::new(|_| {})).await;
         });
     } else if !restore_test_failed && restore_test::is_due(backups, &kept, reports) {
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             // A failed restore test is recorded, and the next one follows the schedule.
             if let Err(why) =
                 restore_test::run_on_best_member(&node, &backups, Box::new(|_| {})).await

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Level, Lsn, TimelineId};
-use pgha_data::files::blocking_io;
 use pgha_data::segment_number;
 use pgha_data::timeline::history_path;
 use pgha_node::context::Node;
@@ -80,10 +79,10 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
             Archiving::Refused(_) => before,
             _ => Archiving::Pending(why),
         });
-        blocking_io(|| match archiving {
+        match archiving {
             Archiving::On(timeline) => record_timeline(&backups.config.directory, timeline),
             _ => suspend(&backups.config.directory),
-        });
+        };
         backups.set_archiving(archiving);
         drop(owner);
         let _ = timeout(pause, backups.claim_due.notified()).await;
@@ -110,7 +109,7 @@ async fn poll(
         record.primary
     ));
     let timeline = state.lineage.head;
-    let has_conflict = blocking_io(|| has_conflict(&backups.config.directory, timeline));
+    let has_conflict = has_conflict(&backups.config.directory, timeline);
     let is_fresh = !has_conflict
         && owner
             .compared_at
@@ -185,10 +184,10 @@ async fn poll(
     }
     let history = history_path(&server.layout.data_dir, timeline);
     // PostgreSQL archives it only once, which may have been before this repository existed.
-    if !listing.histories.contains_key(&timeline) && blocking_io(|| history.exists()) {
+    if !listing.histories.contains_key(&timeline) && history.exists() {
         archive.tool.push(&history, REPOSITORY_TIMEOUT).await?;
     }
-    blocking_io(|| record_first_timeline(&backups.config.directory, start));
+    record_first_timeline(&backups.config.directory, start);
     owner.compared_at = Some(Instant::now());
     Ok(Archiving::On(timeline))
 }

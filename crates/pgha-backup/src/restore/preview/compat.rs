@@ -11,7 +11,7 @@ use pgha_node::context::Node;
 use pgha_runtime::restart;
 
 use super::{finalize, load_record, lock, no_restore_error, server};
-use crate::Backups;
+use crate::{Backups, tasks};
 
 /// Lets the reply be sent before this process is replaced.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
@@ -70,7 +70,7 @@ pub(crate) fn is_placed(backups: &Backups) -> bool {
 
 /// Restarts the sidecar after a swap, because its cached view of the data directory is stale.
 pub(crate) fn restart_sidecar() {
-    tokio::spawn(async {
+    tasks::spawn(async {
         tokio::time::sleep(RESTART_DELAY).await;
         restart::reexec();
     });
