@@ -41,6 +41,11 @@ pub(crate) fn all(backups: &Backups, is_primary: bool) -> BTreeMap<String, (Stri
             "fix the repository or change backup.repository, then run `pgha-ctl backup check`";
         add("place", text, hint);
     }
+    if let Some(why) = known.stanza.as_ref().and_then(|it| it.other_error.as_ref()) {
+        let text = format!("cannot use an additional backup repository: {why}");
+        let hint = "fix it, or remove its options; WAL accumulates until every repository has it";
+        add("additional", text, hint);
+    }
     if !known.ignored_options.is_empty() {
         add(
             "options",

@@ -108,6 +108,8 @@ pub struct Stanza {
     pub archived: Option<String>,
     /// Why the repository cannot be used.
     pub error: Option<String>,
+    /// Why a repository other than the first cannot be used. pgha needs only the first.
+    pub other_error: Option<String>,
     /// The system identifier of the backed-up cluster.
     pub system: Option<SystemIdentifier>,
     /// The major version of PostgreSQL that made the backups.
@@ -278,16 +280,21 @@ impl Stanza {
         let Some(answer) = answers.into_iter().next() else {
             return Ok(Self::default());
         };
+        let several = answer.repo.len() > 1;
         let repositories = answer.repo.into_iter();
         let mut statuses: Vec<_> = repositories.map(|repo| repo.status).collect();
-        if statuses.is_empty() || answer.status.code > MIXED {
+        if statuses.is_empty() || !several && answer.status.code > MIXED {
             statuses.push(answer.status);
         }
         let lacks_stanza = |status: &Status| NO_STANZA.contains(&status.code);
         let exists = !statuses.iter().all(lacks_stanza);
         let is_partial = exists && statuses.iter().any(lacks_stanza);
         let is_error = |status: &Status| status.code > 0 && !NOTHING_YET.contains(&status.code);
-        let problem = statuses.into_iter().find(is_error);
+        let (own, others) = statuses.split_at(if several { 1 } else { statuses.len() });
+        let problem = |statuses: &[Status]| {
+            let status = statuses.iter().find(|it| is_error(it))?;
+            Some(reason(&status.message).to_owned())
+        };
         let is_selected = |id: u64| former.is_none_or(|former| id <= former);
         let mut databases = answer.db;
         databases.retain(|database| is_selected(database.id));
@@ -322,7 +329,8 @@ impl Stanza {
             backups,
             former: earlier,
             major: current.and_then(|database| database.version.parse().ok()),
-            error: problem.map(|status| reason(&status.message).to_owned()),
+            error: problem(own),
+            other_error: problem(others),
             system: current
                 .and_then(|database| database.system)
                 .map(SystemIdentifier),
@@ -404,6 +412,9 @@ mod tests {
         let json = r#"[{"name":"main","repo":[{"status":{"code":0}},{"status":{"code":1}}],"status":{"code":4}}]"#;
         let second = Stanza::read(json).expect("read");
         assert!(second.exists && second.is_partial && second.error.is_none());
+        let json = r#"[{"repo":[{"status":{"code":0}},{"status":{"code":99,"message":"m"}}],"status":{"code":99}}]"#;
+        let down = Stanza::read(json).expect("read");
+        assert_eq!((down.error, down.other_error.as_deref()), (None, Some("m")));
         // An unescaped control character from a quoted file.
         let json = "[{\"name\":\"main\",\"status\":{\"code\":99,\"message\":\"line 1: \u{8}x\"}}]";
         let problem = Stanza::read(json).expect("read").error;

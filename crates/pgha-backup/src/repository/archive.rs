@@ -2,6 +2,7 @@
 //! files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use pgha_core::TimelineId;
@@ -156,7 +157,19 @@ impl Archive {
         let file = self.tool.directory.join(name);
         std::fs::write(&file, text)
             .map_err(|error| format!("could not write {}: {error}", file.display()))?;
-        Ok(self.tool.push(&file, TIMEOUT).await?)
+        self.push(&file).await
+    }
+
+    /// Stores a text file. pgBackRest also fails if only a second repository is down.
+    pub(crate) async fn push(&self, file: &Path) -> Result<(), String> {
+        let Err(failure) = self.tool.push(file, TIMEOUT).await else {
+            return Ok(());
+        };
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        match (self.read(&name).await, std::fs::read_to_string(file)) {
+            (Ok(Some(stored)), Ok(text)) if stored == text => Ok(()),
+            _ => Err(failure.text),
+        }
     }
 }
 

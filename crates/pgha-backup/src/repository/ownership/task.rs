@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
 use super::record::{FILE, OwnerRecord};
 use crate::repository::archive::{Archive, Listing};
-use crate::{Backups, REPOSITORY_TIMEOUT, now, primary_state, sql};
+use crate::{Backups, now, primary_state, sql};
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -185,7 +185,7 @@ async fn poll(
     let history = history_path(&server.layout.data_dir, timeline);
     // PostgreSQL archives it only once, which may have been before this repository existed.
     if !listing.histories.contains_key(&timeline) && history.exists() {
-        archive.tool.push(&history, REPOSITORY_TIMEOUT).await?;
+        archive.push(&history).await?;
     }
     record_first_timeline(&backups.config.directory, start);
     owner.compared_at = Some(Instant::now());
