@@ -152,9 +152,9 @@ fn of_archive(known: &BackupState, mut add: impl FnMut(&str, String, &str)) {
                 "fix the repository, or run `pgha-ctl resume` if the cluster is paused",
             );
         }
-        Archiving::On(_) if let Some(why) = &known.renewal_error => add(
+        Archiving::On(_) if let Some(why) = &known.record_error => add(
             "owner",
-            format!("pgha-owner.json in the repository cannot be renewed: {why}"),
+            format!("pgha-owner.json in the repository cannot be updated: {why}"),
             "make that file writable, and expire its old versions if the bucket keeps them; archiving continues, but would not resume after a restart of all members",
         ),
         _ => {}

@@ -24,7 +24,7 @@ mod service;
 mod sql;
 mod tasks;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -33,8 +33,8 @@ use anyhow::Context as _;
 use parking_lot::{Mutex, MutexGuard};
 use pgha_config::{BackupConfig, Config};
 use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
-use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
-use pgha_node::context::Node;
+use pgha_core::{ClusterState, MemberName, SystemIdentifier, TimelineId};
+use pgha_node::context::{Joined, Node};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_pgbackrest::{Backup, Options, Pgbackrest, Stanza, find_binary};
 use pgha_raft::StateView;
@@ -43,7 +43,7 @@ use tokio::time::Instant;
 
 use recovery::RecoveryInstance;
 use repository::archive::Archive;
-use repository::ownership::{self, Archiving, Owner};
+use repository::ownership::{self, Archiving, Owner, Tokens};
 use repository::windows::{self, Coverage, ScanCache};
 use repository::{check, remote};
 use restore::preview;
@@ -58,8 +58,6 @@ pub use service::BackupService;
 
 const BACKUP_RUNNING: &str = "a backup is running";
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(30);
-/// More tokens than the members can report at once.
-const TOKENS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub type BoxedProgressFn = Box<ProgressFn<'static>>;
@@ -133,12 +131,11 @@ struct BackupState {
     archiving: Archiving,
     /// Since when this primary has been waiting to archive.
     pending_since: Option<Instant>,
-    /// The tokens that this cluster has written to the repository, oldest first.
-    tokens: VecDeque<u64>,
+    tokens: Tokens,
     /// The token of a write that has not been confirmed.
     unwritten_token: Option<u64>,
-    /// Why the owner's last renewal of its record failed.
-    renewal_error: Option<String>,
+    /// Why the owner could not update its record.
+    record_error: Option<String>,
     keeps_other_history: bool,
     /// The last scan since this primary began to archive.
     coverage: Option<Coverage>,
@@ -275,14 +272,29 @@ impl Backups {
         self.report_changed.notify_one();
     }
 
-    /// Remembers a token that a member of this cluster has written.
-    fn add_token(&self, token: u64) {
+    /// Takes over the tokens that the members report. The primary knows which are current.
+    fn learn_tokens(&self, node: &Node, joined: &Joined) {
+        let (latest, view) = (
+            joined.latest_reports(),
+            joined.raft.state().borrow().clone(),
+        );
+        let of = |name: &MemberName| {
+            let report = latest.report(name).and_then(|it| it.backup.as_ref());
+            report.map(|it| it.tokens.clone()).unwrap_or_default()
+        };
         let tokens = &mut self.state().tokens;
-        if !tokens.contains(&token) {
-            tokens.push_back(token);
-            tokens.drain(..tokens.len().saturating_sub(TOKENS_MAX));
-            self.report_changed.notify_one();
-        }
+        view.state
+            .members
+            .keys()
+            .flat_map(of)
+            .for_each(|it| tokens.learn(it));
+        let primary = latest
+            .primary(&view)
+            .filter(|name| *name != node.config.name);
+        primary
+            .iter()
+            .flat_map(of)
+            .for_each(|it| tokens.confirm(it));
     }
 
     /// The cluster's WAL archive.
@@ -361,15 +373,7 @@ impl Backups {
             kept: kept.map(|stanza| summary(&stanza.backups)),
             runs: backup_state.running_job.clone(),
             is_unclaimed: is_primary && !matches!(backup_state.archiving, Archiving::On(_)),
-            // The newest token may not have reached the repository.
-            tokens: backup_state
-                .tokens
-                .iter()
-                .rev()
-                .take(2)
-                .rev()
-                .copied()
-                .collect(),
+            tokens: backup_state.tokens.reported(),
             restorable_at: backup_state
                 .coverage
                 .as_ref()

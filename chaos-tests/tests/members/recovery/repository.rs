@@ -168,7 +168,7 @@ async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_owner_archives_although_its_record_cannot_be_renewed() -> Result<()> {
+async fn the_owner_archives_although_its_record_cannot_be_updated() -> Result<()> {
     let cluster = with_backup(options(2)).await?;
     let find = [&repository(&cluster), "-name", "pgha-owner.json"];
     let record = run_ok(Command::new("find").args(find))?;
@@ -176,7 +176,7 @@ async fn the_owner_archives_although_its_record_cannot_be_renewed() -> Result<()
     ctl(&cluster, "wait").await?;
     ctl(&cluster, "switchover --yes").await?;
     ctl(&cluster, "backup check").await?;
-    until_finding(&cluster, "problem", "cannot be renewed").await?;
+    until_finding(&cluster, "problem", "cannot be updated").await?;
     cluster.finish();
     Ok(())
 }

@@ -54,14 +54,7 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     backups.set_cluster(&view.state);
-    let reports = view
-        .state
-        .members
-        .keys()
-        .filter_map(|name| latest.report(name)?.backup.as_ref());
-    reports
-        .flat_map(|report| &report.tokens)
-        .for_each(|token| backups.add_token(*token));
+    backups.learn_tokens(node, joined);
     preview::tidy(node, backups);
     let primary = latest.primary(&view);
     let is_primary = primary.as_ref() == Some(&node.config.name);

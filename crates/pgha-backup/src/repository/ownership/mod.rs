@@ -4,5 +4,7 @@
 mod policy;
 pub(crate) mod record;
 mod task;
+mod tokens;
 
 pub(crate) use task::{Archiving, Owner, run, update_record, wait_until_archiving};
+pub(crate) use tokens::Tokens;

@@ -20,8 +20,8 @@ use crate::{Backups, now, primary_state, sql};
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A snapshot of the members' memory knows the token for at most this long.
-const RENEW_INTERVAL: Duration = Duration::from_secs(60);
+/// Hosts that were reverted with their memory know the token, and only a comparison notices them.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 /// Covers a question and a change of timeline.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(45);
 /// A server that keeps no record cannot be asked. It may be running if its WAL is this recent.
@@ -100,10 +100,13 @@ async fn poll(
     let archive = backups.archive().await?;
     let found: Option<OwnerRecord> = archive.load(FILE).await?;
     let next = found.as_ref().map_or(Next::TakeOver, |record| {
-        let is_own = backups.state().tokens.contains(&record.token);
+        let is_own = backups.state().tokens.contains(record.token);
         owner.claim.next(record, is_own, began.elapsed())
     });
     let mut record = found.clone().unwrap_or_default();
+    if next == Next::Keep {
+        backups.state().tokens.confirm(record.token);
+    }
     let asking = Archiving::Pending(format!(
         "checking whether {} still archives there",
         record.primary
@@ -113,7 +116,7 @@ async fn poll(
     let is_fresh = !has_conflict
         && owner
             .compared_at
-            .is_some_and(|at| at.elapsed() < RENEW_INTERVAL);
+            .is_some_and(|at| at.elapsed() < COMPARE_INTERVAL);
     match next {
         Next::Wait => return Ok(asking),
         Next::Refuse => {
@@ -163,13 +166,18 @@ async fn poll(
         .forks
         .get(&timeline)
         .map(|fork| fork.fork_id.clone());
-    let written = write(node, backups, &archive, &mut record).await;
+    // A versioned bucket keeps every write, and some limit the versions of an object.
+    let written = match next == Next::Keep && found.as_ref() == Some(&record) {
+        true => Ok(()),
+        false => write(node, backups, &archive, &mut record).await,
+    };
     // The record still names this cluster, and nobody has asked.
-    let renewal_error = match written {
+    let error = match written {
         Err(why) if next == Next::Keep && primary_state(node).is_some() => Some(why),
         written => written.map(|()| None)?,
     };
-    backups.state().renewal_error = renewal_error;
+    backups.state().record_error = error;
+    backups.state().keeps_other_history = record.keeps_other_history;
     *owner = Owner::default();
     let start = record.start();
     if contents.highest < start && state.timeline_min < Some(start) {
@@ -235,7 +243,8 @@ async fn write(
     );
     record.answer = record.question.take().or(record.answer);
     // First, because a write that fails may take effect nevertheless.
-    backups.add_token(record.token);
+    backups.state().tokens.confirm(record.token);
+    backups.report_changed.notify_one();
     archive.store(FILE, record).await?;
     let mut state = backups.state();
     (state.unwritten_token, state.keeps_other_history) = (None, record.keeps_other_history);
@@ -252,7 +261,7 @@ pub(crate) async fn update_record(
     let archive = backups.archive().await?;
     let found: Option<OwnerRecord> = archive.load(FILE).await?;
     let is_own = |it: &OwnerRecord| {
-        owner.claim == Claim::Undisputed && backups.state().tokens.contains(&it.token)
+        owner.claim == Claim::Undisputed && backups.state().tokens.contains(it.token)
     };
     let mut record = found
         .filter(is_own)
