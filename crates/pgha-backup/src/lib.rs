@@ -430,6 +430,8 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
         )
     })?;
     remote::listen(node)?;
+    let answers = ownership::answer::run(Arc::clone(node), Arc::clone(backups));
+    tasks::supervise(node, "backup questions", answers);
     if node.server.is_some() {
         // This disk may be a snapshot of a primary that was archiving.
         pgha_pgbackrest::archive::suspend(&backups.config.directory);

@@ -13,7 +13,7 @@ use super::{
     boot, ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows,
     until_finding, with_backup,
 };
-use crate::helpers::{assert_prints, metric_of, until_rows};
+use crate::helpers::{TIMEOUT, assert_prints, metric_of, until_prints, until_rows};
 use crate::standby_cluster::{demote_to_standby, insert_rows};
 
 async fn listed(cluster: &Cluster, what: &str) -> Result<usize> {
@@ -134,22 +134,22 @@ async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
         skip::report("a cloned host", reason);
         return Ok(());
     }
-    let mut production = with_backup(options(1).in_namespaces()).await?;
+    let production = with_backup(options(1).in_namespaces()).await?;
     let mut clone = Cluster::prepare(
         options(1)
             .in_namespaces()
             .flag("--backup-repository", &repository(&production)),
     )?;
-    power_off(&mut production)?;
+    ctl(&production, "stop --all --yes").await?;
     run_ok(
         Command::new("cp")
             .arg("-aT")
             .args([&production, &clone].map(|it| &it.members[0].directory)),
     )?;
-    boot(&mut production).await?;
-    ctl(&production, "backup check").await?;
 
-    boot(&mut clone).await?;
+    clone.restart_stopped()?;
+    until_prints(&clone.ctl(), &["start", "--all"], &[]).await?;
+    clone.wait_healthy(TIMEOUT).await?;
     insert_rows(&clone, 50).await?;
     for _ in 0..3 {
         clone
@@ -159,6 +159,8 @@ async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
     }
     until_finding(&clone, "problem", "another cluster with the same data").await?;
     assert_eq!(clone.ctl().run(&["backup", "now", "--yes"]).await?.code, 1);
+    ctl(&production, "start --all").await?;
+    production.wait_healthy(TIMEOUT).await?;
     insert_rows(&production, 1).await?;
     ctl(&production, "backup check").await?;
     assert_eq!(restored_rows(&production, "latest").await?, 101);

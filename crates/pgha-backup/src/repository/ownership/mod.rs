@@ -1,6 +1,7 @@
 //! Keeps two histories from mixing in one repository. A primary archives only while its cluster owns
 //! the repository, and on a timeline that is free there. Elections never wait for this.
 
+pub(crate) mod answer;
 mod policy;
 pub(crate) mod record;
 mod task;

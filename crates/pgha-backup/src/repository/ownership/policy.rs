@@ -40,6 +40,8 @@ impl Claim {
     pub(super) fn next(self, record: &OwnerRecord, is_own: bool, now: Duration) -> Next {
         match self {
             Self::Undisputed if is_own => Next::Keep,
+            // A member of this cluster has answered, which could not reach its primary then.
+            Self::Refused if is_own => Next::TakeOver,
             Self::Refused => Next::Refuse,
             Self::Asked(question, _) if record.answer == Some(question) => Next::Refuse,
             Self::Asked(question, since) if record.question == Some(question) => {
@@ -155,9 +157,10 @@ mod tests {
             Next::Ask
         );
         assert_eq!(
-            next(Claim::Refused.after_error(), None, None, true, 99),
+            next(Claim::Refused.after_error(), None, None, false, 99),
             Next::Refuse
         );
+        assert_eq!(next(Claim::Refused, None, Some(7), true, 0), Next::TakeOver);
     }
 
     /// Timeline 2 forked at 25, and segments have 10 bytes.

@@ -13,6 +13,7 @@ use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::archive::{has_conflict, record_first_timeline, record_timeline, suspend};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::answer::REFUSED;
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
 use super::record::{FILE, OwnerRecord};
 use crate::repository::archive::{Archive, Listing};
@@ -132,9 +133,7 @@ async fn poll(
         }
         // The answer must not wait for PostgreSQL.
         Next::Keep if record.question.is_some() => {
-            tracing::warn!(
-                "another cluster with the same data wanted to archive to the backup repository, and was refused"
-            );
+            tracing::warn!("{REFUSED}");
             write(node, backups, &archive, &mut record).await?;
         }
         Next::Keep if is_fresh => return Ok(Archiving::On(timeline)),
