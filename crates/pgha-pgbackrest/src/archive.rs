@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::io::{self, Read as _};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -43,6 +44,10 @@ const SEGMENT_CHARS: usize = 24;
 const TIMELINE_CHARS: usize = 8;
 /// The highest segment name, which makes every file count as archived.
 const SEGMENT_MAX: &str = "FFFFFFFFFFFFFFFFFFFFFFFF";
+
+/// Stands between the name of a segment and the first timeline of its history, if another history has
+/// the plain name. pgBackRest stores and expires such a file with the segments.
+pub const RENAMED: &str = ".pgha-";
 
 /// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,17 +144,22 @@ impl ArchiveCommand {
         // blocks a timeline's number, and would replace the real one.
         let first = fs::read_to_string(self.directory.join(FIRST_TIMELINE)).unwrap_or_default();
         let wal = self.data_dir.join("pg_wal");
-        let is_dropped = |name: &str| {
+        let is_taken = |name: &str| {
             *name < *first
                 || (name.ends_with(".history")
                     && fs::metadata(wal.join(name)).is_ok_and(|it| it.len() == 0))
         };
-        if is_dropped(name) {
-            return Outcome::Done;
-        }
-        // With `archive-async`, pgBackRest would push every waiting file.
-        let is_alone = waiting_names(&self.data_dir).any(|it| is_dropped(&it));
-        match self.push(is_alone) {
+        let is_renamed = is_taken(name);
+        let pushed = match is_renamed {
+            true if name.len() != SEGMENT_CHARS => return Outcome::Done,
+            true => self.push_as(&format!("{name}{RENAMED}{first}")),
+            // With `archive-async`, pgBackRest would push every waiting file.
+            false => self.push(
+                &self.data_dir.join(&self.file),
+                waiting_names(&self.data_dir).any(|it| is_taken(&it)),
+            ),
+        };
+        match pushed {
             Ok(None) => return Outcome::Stopping,
             Ok(Some(())) => {}
             // Both the former primary and this one wrote the file. The version in this timeline's
@@ -166,7 +176,7 @@ impl ArchiveCommand {
             }
         }
         let _ = fs::remove_file(self.directory.join(FAILING));
-        if name.len() == SEGMENT_CHARS {
+        if name.len() == SEGMENT_CHARS && !is_renamed {
             let _ = fs::remove_file(self.directory.join(CONFLICT));
             record_archived(&self.directory, name);
         }
@@ -185,9 +195,19 @@ impl ArchiveCommand {
         })
     }
 
+    fn push_as(&self, name: &str) -> Result<Option<()>, (i32, String)> {
+        let link = self.directory.join(name);
+        let _ = fs::remove_file(&link);
+        symlink(self.data_dir.join(&self.file), &link)
+            .map_err(|error| (0, format!("{}: {error}", link.display())))?;
+        let pushed = self.push(&link, true);
+        let _ = fs::remove_file(link);
+        pushed
+    }
+
     /// Runs pgBackRest's `archive-push`, for this file only if `is_alone`. Returns `None` if
     /// PostgreSQL starts to shut down meanwhile.
-    fn push(&self, is_alone: bool) -> Result<Option<()>, (i32, String)> {
+    fn push(&self, file: &Path, is_alone: bool) -> Result<Option<()>, (i32, String)> {
         let failed = |error: io::Error| (0, format!("{}: {error}", self.binary.display()));
         let mut command = Command::new(&self.binary);
         command
@@ -200,7 +220,7 @@ impl ArchiveCommand {
                 "--log-level-file=off",
                 "archive-push",
             ])
-            .arg(self.data_dir.join(&self.file));
+            .arg(file);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -329,7 +349,7 @@ pub fn suspend(directory: &Path) {
     let _ = fs::remove_file(directory.join(TIMELINE));
 }
 
-/// Records that the WAL of earlier timelines is dropped instead of archived.
+/// Records that the segments of earlier timelines are archived under other names: see [`RENAMED`].
 pub fn record_first_timeline(directory: &Path, timeline: TimelineId) {
     write_state_if_changed(
         &directory.join(FIRST_TIMELINE),

@@ -79,6 +79,8 @@ pub struct Backup {
     pub end: Lsn,
     /// The timeline on which the backup finished.
     pub timeline: TimelineId,
+    /// The WAL file in which it ends.
+    pub last_wal_file: String,
     /// Pages had wrong checksums.
     pub has_errors: bool,
 }
@@ -356,6 +358,7 @@ fn backup(entry: Entry) -> Option<Backup> {
         start: position(start).unwrap_or_default(),
         end: position(end).unwrap_or_default(),
         timeline: TimelineId(timeline),
+        last_wal_file: last,
         has_errors: entry.error.unwrap_or_default(),
     })
 }
@@ -392,6 +395,7 @@ mod tests {
             start: Lsn(0x0300_0028),
             end: Lsn(0x0300_0100),
             timeline: TimelineId(1),
+            last_wal_file: "000000010000000000000003".to_owned(),
             has_errors: false,
         };
         assert_eq!(stanza.backups, [backup]);

@@ -97,6 +97,10 @@ async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
     fs::rename(snapshot, host)?;
     boot(&mut cluster).await?;
     insert_rows(&cluster, 1).await?;
+    let reverted: String = cluster
+        .direct("n1")?
+        .value("SELECT to_json(now()) #>> '{}'")
+        .await?;
     // These files wait while the cluster asks for the repository, and go beyond the other history.
     let segments = archived_segments(&cluster, timeline)?;
     for _ in 0..5 {
@@ -107,6 +111,9 @@ async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
     assert_prints(&cluster.ctl(), &["events"], &["ahead of the cluster"]).await?;
     assert_eq!(archived_segments(&cluster, timeline)?, segments);
     assert_eq!(restored_rows(&cluster, "latest").await?, 101);
+    assert_eq!(listed(&cluster, "windows").await?, 1);
+    let before_the_move = format!("{reverted} --timeline {}", timeline + 1);
+    assert_eq!(restored_rows(&cluster, &before_the_move).await?, 101);
 
     let copy = prepare_copy(&cluster)?;
     let refusal = format!("{:?}", restore_from(&copy, &abandoned));

@@ -142,10 +142,6 @@ impl Recovery {
             let tablespaces = self.new_tablespace_dir();
             arguments.push(format!("--tablespace-map-all={}", tablespaces.display()));
         }
-        if let Some(directory) = &self.more_wal {
-            let command = self.restore_command(directory)?;
-            arguments.push(format!("--recovery-option=restore_command={command}"));
-        }
         arguments.push(format!("--set={label}"));
         // pgBackRest 2.55 and later would demand a backup in the history of the newest timeline.
         // PostgreSQL gets the real target when it starts.
@@ -212,7 +208,7 @@ impl Recovery {
         mut start: RestoreStart,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(RestoreStart, ResolvedTarget), String> {
-        if let Some(warning) = start.warning.take() {
+        for warning in start.warnings.drain(..) {
             on_progress(format!("warning: {warning}"));
         }
         let point = match target {
@@ -269,35 +265,6 @@ impl Recovery {
         Ok(wal)
     }
 
-    /// The `restore_command` that reads from the repository.
-    pub(crate) fn archive_get(&self) -> Result<String, String> {
-        let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
-        let (program, stanza) = (quoted(&self.tool.binary)?, &self.tool.stanza);
-        Ok(format!(
-            "{program} --config={config} --stanza={stanza} archive-get %f \"%p\""
-        ))
-    }
-
-    /// A `restore_command` that fetches the next files in the background. At a timeline switch,
-    /// two background processes can race for the lock, and the loser's file never arrives. It is
-    /// then fetched directly.
-    pub(crate) fn prefetching_archive_get(&self) -> Result<String, String> {
-        let (command, path) = (self.archive_get()?, quoted(&self.data_dir)?);
-        let processes = self.process_max.as_deref().unwrap_or_default();
-        Ok(format!(
-            "{command} --pg1-path={path} --archive-async --archive-timeout=5 {processes} || {command}"
-        ))
-    }
-
-    /// A `restore_command` that tries the repository, then `more`. The last streamed segment is
-    /// incomplete and has the suffix `.partial`.
-    fn restore_command(&self, more: &Path) -> Result<String, String> {
-        let (first, more) = (self.archive_get()?, quoted(more)?);
-        Ok(format!(
-            "{first} || cp {more}/%f \"%p\" || cp {more}/%f.partial \"%p\""
-        ))
-    }
-
     /// Removes the data, after stopping any PostgreSQL that an earlier sidecar left running on it.
     pub(crate) async fn remove(&self) -> Result<(), String> {
         let ended = kill_stray_process(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
@@ -325,16 +292,5 @@ impl Recovery {
             }
         }
         Ok(())
-    }
-}
-
-/// Quotes a path for a shell command that pgBackRest writes between single quotes.
-fn quoted(path: &Path) -> Result<String, String> {
-    let text = path.display().to_string();
-    match text.contains(['\'', '"', '$', '`', '\\']) {
-        true => Err(format!(
-            "path {text} contains a quote, backtick, backslash or dollar sign: use a directory without these characters"
-        )),
-        false => Ok(format!("\"{}\"", text.replace('%', "%%"))),
     }
 }

@@ -3,6 +3,7 @@
 
 mod fetch;
 mod replay;
+mod restore_command;
 pub(crate) mod start;
 pub(crate) mod target;
 

@@ -128,10 +128,8 @@ impl Recovery {
             .postmaster(history, options)
             .map_err(|error| error.to_string())?;
         if matches!(self.purpose, Purpose::Clone | Purpose::CatchUp) {
-            // pgBackRest has not written a restore_command, and the member's log settings may hide
-            // the progress.
+            // The member's log settings may hide the progress.
             postmaster
-                .set("restore_command", self.prefetching_archive_get()?)
                 .set("shared_buffers", "128MB")
                 .set("port", CLONE_PORT)
                 .supervise();
@@ -255,9 +253,10 @@ impl Recovery {
             // PostgreSQL retains it until then.
             postmaster.set("archive_mode", "on");
         }
-        if options.is_unlocked {
-            postmaster.set("restore_command", "false");
-        }
+        match options.is_unlocked {
+            true => postmaster.set("restore_command", "false"),
+            false => postmaster.set("restore_command", self.restore_command(history)),
+        };
         // A preview is read during recovery.
         let (hot_standby, action) = match self.purpose {
             Purpose::Preview => ("on", "pause"),

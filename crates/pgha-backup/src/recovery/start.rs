@@ -35,7 +35,7 @@ pub(crate) struct RestoreStart {
     /// The newest archived WAL file of the history's last timeline.
     pub(crate) newest_wal_file: Option<String>,
     /// What operators should know about this choice.
-    pub(crate) warning: Option<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl RestoreStart {
@@ -103,7 +103,7 @@ impl RestoreStart {
             ),
             None => archive.history(wanted).await?,
         };
-        let history = history.separated(&owner.starts);
+        let history = history.separated(&owner);
         let in_history = || {
             stanza
                 .backups
@@ -111,7 +111,9 @@ impl RestoreStart {
                 .filter(|backup| history.contains_backup(backup))
         };
         let backup = last_before(in_history(), target);
+        let mut warnings = Vec::from_iter(warning);
         if timeline.is_none() {
+            warnings.extend(other_history_warning(&owner, wanted));
             let written = last_written(&archive, &listing, &owner).await?;
             let candidates = candidates(&owner, &written, highest, target, backup.is_some());
             if !candidates.is_empty() {
@@ -136,7 +138,7 @@ impl RestoreStart {
             archive,
             backup,
             history,
-            warning,
+            warnings,
         })
     }
 
@@ -192,16 +194,23 @@ fn candidates(
     has_backup: bool,
 ) -> BTreeSet<TimelineId> {
     let mut found = BTreeSet::new();
-    // Each history reuses the positions of the one before, but not its times, unless both are live.
+    // Each history reuses the positions of the one before. If both are live, either may be the latest.
     let overlaps =
         owner.keeps_other_history && (owner.answer.is_some() || matches!(target, Target::Lsn(_)));
-    if overlaps || !has_backup || highest < owner.start() {
-        found.extend(
-            owner
-                .starts
-                .iter()
-                .filter_map(|start| Some(*written.range(..start).next_back()?.0)),
-        );
+    for start in &owner.starts {
+        let Some((other, last)) = written.range(..start).next_back() else {
+            continue;
+        };
+        let shared_at = owner
+            .branches
+            .get(start)
+            .map_or(i64::MIN, |it| it.shared_at);
+        let both_have = shared_at..=last + LATE_PUSH_SECONDS;
+        let is_in_both =
+            matches!(target, Target::Time(time) if both_have.contains(&time.as_second()));
+        if overlaps || is_in_both || !has_backup || highest < owner.start() {
+            found.insert(*other);
+        }
     }
     // A server that was restored for a test may have left a higher timeline behind.
     if let Some(last) = written.get(&highest).filter(|_| owner.timeline < highest) {
@@ -216,6 +225,23 @@ fn candidates(
         found.insert(highest.max(owner.start()));
     }
     found
+}
+
+/// A clone may have become the owner while the original was off, and only an operator can tell.
+fn other_history_warning(owner: &OwnerRecord, timeline: TimelineId) -> Option<String> {
+    let other = match (owner.keeps_other_history, owner.answer) {
+        (true, _) => {
+            "the repository also has an earlier history of this cluster, which --timeline selects"
+        }
+        (false, Some(_)) => {
+            "another cluster with the same data has been running, whose changes were not archived"
+        }
+        (false, None) => return None,
+    };
+    Some(format!(
+        "{other}; this restore follows timeline {timeline}, written by {}",
+        owner.primary
+    ))
 }
 
 fn ambiguity_error(
@@ -266,11 +292,13 @@ mod tests {
     use pgha_data::timeline::Ancestor;
 
     use super::*;
+    use crate::repository::ownership::record::Branch;
 
     fn backup(label: &str, timeline: u32, end: u64) -> Backup {
         Backup {
             label: label.to_owned(),
             timeline: TimelineId(timeline),
+            last_wal_file: format!("{timeline:08X}{end:016X}"),
             start: Lsn(end - 1),
             end: Lsn(end),
             ended: i64::try_from(end).expect("small"),
@@ -318,6 +346,17 @@ mod tests {
         assert_eq!(choice(&owner, &written[..2], &Target::Latest, true), [3, 4]);
         assert_eq!(choice(&owner, &written, &Target::Latest, false), [3, 4]);
         assert_eq!(choice(&owner, &written, &Target::Lsn(Lsn(8)), true), [3, 4]);
+        owner.branches.insert(
+            TimelineId(4),
+            Branch {
+                shared_at: 8,
+                ..Branch::default()
+            },
+        );
+        for (second, expected) in [(7, &[][..]), (15, &[3, 4]), (28, &[])] {
+            let time = Target::Time(time(second));
+            assert_eq!(choice(&owner, &written, &time, true), expected, "{second}");
+        }
         owner.answer = Some(7);
         assert_eq!(choice(&owner, &written, &Target::Latest, true), [3, 4]);
     }
@@ -355,9 +394,22 @@ mod tests {
         assert_eq!(between(10, 20), [TimelineId(1)]);
         assert_eq!(between(16, 24), [TimelineId(3), TimelineId(1)]);
         assert_eq!(between(24, 32), [TimelineId(3)]);
+        let mut owner = OwnerRecord {
+            starts: [TimelineId(3)].into(),
+            ..OwnerRecord::default()
+        };
+        assert_eq!(last(&new.clone().separated(&owner), &Target::Latest), None);
+        let shared = backups[0].last_wal_file.clone();
+        owner.branches.insert(
+            TimelineId(3),
+            Branch {
+                shared,
+                ..Branch::default()
+            },
+        );
         assert_eq!(
-            last(&new.separated(&[TimelineId(3)].into()), &Target::Latest),
-            None
+            last(&new.separated(&owner), &Target::Latest).as_deref(),
+            Some("first")
         );
         let position = Target::Lsn(Lsn(30));
         assert_eq!(last(&old, &position).as_deref(), Some("lost"));

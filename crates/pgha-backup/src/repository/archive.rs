@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use pgha_core::TimelineId;
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
+use pgha_pgbackrest::archive::RENAMED;
 use pgha_pgbackrest::{Failure, Pgbackrest, Stanza};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::repository::timeline::TimelineHistory;
+use crate::repository::timeline::{TimelineHistory, timeline_in};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// pgBackRest names a directory after the timeline and the upper half of its segments' position.
@@ -41,14 +42,15 @@ impl Listing {
     }
 }
 
-fn timeline_in(name: &str) -> Option<TimelineId> {
-    u32::from_str_radix(name.get(..8)?, 16).ok().map(TimelineId)
-}
-
 /// The segment in a file named `SEGMENT-CHECKSUM.EXTENSION`, unless it is partial or being written.
+/// A renamed segment keeps its suffix.
 fn segment_in(file: &str) -> Option<&str> {
-    let (segment, _) = file.split_once('-')?;
-    (segment.len() == SEGMENT_CHARS && !file.contains(".pgbackrest.tmp")).then_some(segment)
+    let name = match file.split_at_checked(SEGMENT_CHARS)? {
+        (_, rest) if rest.starts_with(RENAMED) => file,
+        (segment, rest) if rest.starts_with('-') => segment,
+        _ => return None,
+    };
+    (!file.contains(".pgbackrest.tmp")).then_some(name)
 }
 
 impl Archive {
@@ -94,14 +96,14 @@ impl Archive {
         listing: &Listing,
         timeline: TimelineId,
     ) -> Result<Option<(String, i64)>, String> {
-        match listing
-            .directories
-            .iter()
-            .rfind(|name| timeline_in(name) == Some(timeline))
-        {
-            Some(directory) => Ok(self.segments(directory).await?.pop_last()),
-            None => Ok(None),
+        let directories = listing.directories.iter().rev();
+        for directory in directories.filter(|name| timeline_in(name) == Some(timeline)) {
+            let mut segments = self.segments(directory).await?.into_iter();
+            if let Some(last) = segments.rfind(|(name, _)| !name.contains(RENAMED)) {
+                return Ok(Some(last));
+            }
         }
+        Ok(None)
     }
 
     /// The history of a timeline. The first timeline has no history file.

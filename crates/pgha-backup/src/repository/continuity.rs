@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use pgha_pgbackrest::Backup;
+use pgha_pgbackrest::archive::RENAMED;
 
 use crate::repository::archive::{Archive, DIRECTORY_CHARS};
 use crate::repository::timeline::TimelineHistory;
@@ -28,7 +29,7 @@ impl Directories for Archive {
 pub(crate) struct SegmentIndex {
     scan: u64,
     /// For each directory: the scan that listed it, and the ends of its segments' names.
-    directories: BTreeMap<String, (u64, BTreeSet<u32>)>,
+    directories: BTreeMap<String, (u64, BTreeSet<NameEnd>)>,
 }
 
 /// Backups that continuous WAL connects.
@@ -40,11 +41,18 @@ pub(crate) struct Span {
     pub(crate) end: u64,
 }
 
-fn split(segment: &str) -> (&str, u32) {
+/// The end of a segment's name, and the timeline in its suffix if it was renamed.
+type NameEnd = (u32, Option<u32>);
+
+fn split(segment: &str) -> (&str, NameEnd) {
     let (directory, rest) = segment
         .split_at_checked(DIRECTORY_CHARS)
         .unwrap_or_default();
-    (directory, u32::from_str_radix(rest, 16).unwrap_or(u32::MAX))
+    let number = |text| u32::from_str_radix(text, 16).unwrap_or(u32::MAX);
+    match rest.split_once(RENAMED) {
+        Some((rest, start)) => (directory, (number(rest), Some(number(start)))),
+        None => (directory, (number(rest), None)),
+    }
 }
 
 impl SegmentIndex {
@@ -88,7 +96,9 @@ impl SegmentIndex {
         bytes: u64,
     ) -> Result<u64, String> {
         loop {
-            let name = history.segment_name(number, bytes);
+            let Some(name) = history.stored_name(&history.segment_name(number, bytes)) else {
+                return Ok(number);
+            };
             let (directory, segment) = split(&name);
             match self.directories.get(directory) {
                 Some((_, segments)) if segments.contains(&segment) => number += 1,

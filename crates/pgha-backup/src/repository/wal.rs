@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_data::{ControlData, Installation, TimedRecord, WalFiles, segment_name};
+use pgha_pgbackrest::Failure;
 
 use crate::repository::archive::Archive;
 use crate::repository::cluster_file;
@@ -80,25 +81,32 @@ impl ArchivedWal {
         }
     }
 
-    async fn fetch(&mut self, name: &str) -> Result<Option<File>, String> {
+    async fn download(&self, file: &str) -> Result<Option<File>, Failure> {
         /// The readers of a process share one file name, so that no crash leaves more than one behind.
         static FETCHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let (tool, _alone) = (&self.archive.tool, FETCHING.lock().await);
         let fetched = tool.directory.join("fetched.wal");
-        let found = tool.fetch_wal(name, &self.control_dir, &fetched, FETCH_TIMEOUT);
-        let is_found = match found.await {
-            Err(failure) if failure.is_corruption => {
-                self.corrupt.insert(name.to_owned());
-                false
+        if !tool
+            .fetch_wal(file, &self.control_dir, &fetched, FETCH_TIMEOUT)
+            .await?
+        {
+            return Ok(None);
+        }
+        let opened = File::open(&fetched).and_then(|file| fs::remove_file(&fetched).map(|()| file));
+        Ok(Some(opened.map_err(|error| {
+            format!("{}: {error}", fetched.display())
+        })?))
+    }
+
+    async fn fetch(&mut self, name: &str) -> Result<Option<File>, String> {
+        if let Some(stored) = self.history.stored_name(name) {
+            match self.download(&stored).await {
+                Ok(None) => {}
+                Err(failure) if failure.is_corruption => {
+                    self.corrupt.insert(name.to_owned());
+                }
+                found => return Ok(found?),
             }
-            found => found?,
-        };
-        if is_found {
-            let file =
-                File::open(&fetched).and_then(|file| fs::remove_file(&fetched).map(|()| file));
-            return file
-                .map(Some)
-                .map_err(|error| format!("{}: {error}", fetched.display()));
         }
         let mut more = self
             .more_wal

@@ -105,14 +105,11 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
         };
     }
     let owner: Option<OwnerRecord> = archive.load(FILE).await?;
-    let starts = owner
-        .as_ref()
-        .map(|it| it.starts.clone())
-        .unwrap_or_default();
+    let record = owner.clone().unwrap_or_default();
     let data_dir = &server.layout.data_dir;
     let history = history(&archive, data_dir, timeline)
         .await?
-        .separated(&starts);
+        .separated(&record);
     let wal = ArchivedWal::open(&archive, &history, &server.installation(), data_dir).await?;
     let mut wal = wal.ok_or("this member has no data yet")?;
     let bytes = wal.segment_bytes;
@@ -165,7 +162,15 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
     if let Some((first, current)) = pending {
         // Without a record there is no place to note that a gap was reported.
         let new = owner.and_then(|it| coverage.gaps.difference(&it.closed_gaps).next().cloned());
-        coverage.problem = problem(&spans, first, new, name).filter(|_| !stanza.backups.is_empty());
+        // pgBackRest alone cannot replay the renamed segments.
+        let start = record.start();
+        let moved = stanza
+            .backups
+            .iter()
+            .all(|it| it.timeline < start)
+            .then(|| format!("there is no backup since the cluster moved to timeline {start}"));
+        let problem = moved.or_else(|| problem(&spans, first, new, name));
+        coverage.problem = problem.filter(|_| !stanza.backups.is_empty());
         let is_current = spans
             .last()
             .is_some_and(|span| span.end >= current && !span.backups.is_empty());

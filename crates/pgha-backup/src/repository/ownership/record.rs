@@ -1,6 +1,6 @@
 //! The file in the repository that says which cluster archives there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::{ClusterId, ForkId, TimelineId};
 use serde::{Deserialize, Serialize};
@@ -24,10 +24,24 @@ pub(crate) struct OwnerRecord {
     pub(crate) answer: Option<u64>,
     /// The first timeline of each history that began because the repository was ahead.
     pub(crate) starts: BTreeSet<TimelineId>,
+    /// How these histories connect to the earlier WAL, by their start. Absent before release 0.6.0.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) branches: BTreeMap<TimelineId, Branch>,
     /// Nothing is expired, because pgBackRest would also expire the other history.
     pub(crate) keeps_other_history: bool,
     /// The first missing segment of each gap that a backup has followed.
     pub(crate) closed_gaps: BTreeSet<String>,
+}
+
+/// Where a history leaves the one that the repository had before.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Branch {
+    /// The last segment that both have. The later ones on timelines before the start are renamed.
+    pub(crate) shared: String,
+    /// When that segment was archived, in Unix seconds.
+    pub(crate) shared_at: i64,
+    /// The timeline to which the renamed segments lead.
+    pub(crate) timeline: TimelineId,
 }
 
 impl OwnerRecord {

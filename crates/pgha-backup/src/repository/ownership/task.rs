@@ -10,12 +10,14 @@ use pgha_data::timeline::history_path;
 use pgha_node::context::Node;
 use pgha_node::operations::commit::commit_own;
 use pgha_node::postgres::LocalPostgres;
-use pgha_pgbackrest::archive::{has_conflict, record_first_timeline, record_timeline, suspend};
+use pgha_pgbackrest::archive::{
+    has_conflict, last_archived, record_first_timeline, record_timeline, suspend,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answer::REFUSED;
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
-use super::record::{FILE, OwnerRecord};
+use super::record::{Branch, FILE, OwnerRecord};
 use crate::repository::archive::{Archive, Listing};
 use crate::{Backups, now, primary_state, sql};
 
@@ -159,6 +161,17 @@ async fn poll(
         record.starts.insert(start);
         record.keeps_other_history = true;
     }
+    let start = record.start();
+    if contents.highest < start && start <= timeline {
+        // Nothing has been archived since the cluster found the repository ahead.
+        let branch = last_archived(&backups.config.directory).map(|(shared, at)| Branch {
+            shared,
+            shared_at: at.try_into().unwrap_or_default(),
+            timeline,
+        });
+        record.branches.remove(&start);
+        record.branches.extend(branch.map(|it| (start, it)));
+    }
     (record.cluster_id, record.timeline) = (state.cluster_id.clone(), timeline);
     record.fork_id = state
         .lineage
@@ -178,7 +191,6 @@ async fn poll(
     backups.state().record_error = error;
     backups.state().keeps_other_history = record.keeps_other_history;
     *owner = Owner::default();
-    let start = record.start();
     if contents.highest < start && state.timeline_min < Some(start) {
         commit_own(node, Change::SkipToTimeline(start))
             .await
