@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::repository::check;
 use crate::repository::ownership::wait_until_archiving;
-use crate::repository::windows::{self, ScanCache, Window};
+use crate::repository::windows::{self, Coverage, ScanCache, Window};
 use crate::{Backups, BoxedProgressFn, POLL_INTERVAL, REPOSITORY_TIMEOUT};
 
 /// How long a check waits for the backup that follows a gap.
@@ -35,8 +35,8 @@ pub(crate) async fn list(
         )
     })?;
     let scanned = match stanza.backups.is_empty() {
-        true => Ok(Vec::new()),
-        false => windows::scan(node, backups).await.map(|it| it.windows),
+        true => Ok(Coverage::default()),
+        false => windows::scan(node, backups).await,
     };
     let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
@@ -90,9 +90,10 @@ pub(crate) async fn list(
         until: (it.until >= it.from).then(|| seconds(it.until)),
         next_wal_file: it.end,
     };
-    let windows = scanned
+    let coverage = scanned.unwrap_or_default();
+    let windows = coverage
+        .windows
         .into_iter()
-        .flatten()
         .filter(|_| !is_foreign)
         .map(window)
         .collect();
@@ -111,7 +112,7 @@ pub(crate) async fn list(
             failed: restore_test.failed.clone(),
         }),
         running: running.collect(),
-        troubles: findings.chain(unknown).collect(),
+        troubles: findings.chain(unknown).chain(coverage.damage).collect(),
         restored: restored.map(|(name, restored)| v1::Restored {
             member: name.to_string(),
             until: restored.until,

@@ -1,7 +1,7 @@
 //! Clones from the repository: interrupted, and in place.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -168,7 +168,9 @@ async fn a_clone_resumes_and_overwrites_only_on_request() -> Result<()> {
     resume(&mut cluster, &name, &late, 1010).await?;
     ensure!(!data.with_extension("aside-2").exists());
 
-    // The backup lacks a file that a new directory needs.
+    // The backup lacks a file that a new directory needs, and no new backup can replace it.
+    let backups = Path::new(&repository(&cluster)).join("backup/chaos");
+    fs::set_permissions(backups, fs::Permissions::from_mode(0o500))?;
     ctl(&cluster, &format!("reinit {name} --yes --no-wait")).await?;
     until_logged(cluster.member(&name)?, "resuming it").await?;
     set(
@@ -184,7 +186,15 @@ async fn a_clone_resumes_and_overwrites_only_on_request() -> Result<()> {
     let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE 'added_meanwhile' = ANY (user_name)";
     ensure!(cluster.direct(&name)?.value::<i64>(rules).await? > 0);
 
-    // In place, the damage shows only after the data was overwritten.
+    // In place, damage that is not known shows only after the data was overwritten.
+    let known = [
+        &repository(&cluster),
+        "-name",
+        "pgha-damage.json",
+        "-delete",
+        "-print",
+    ];
+    ensure!(!process::run_ok(Command::new("find").args(known))?.is_empty());
     let log = cluster.member(&name)?.log_text();
     let fallbacks = log.matches("not restoring from a backup").count();
     let path = "SELECT pg_relation_filepath('early')";

@@ -93,3 +93,36 @@ async fn damaged_backups_are_passed_over() -> Result<()> {
     cluster.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_wal_file_that_a_test_restore_finds_ends_the_window() -> Result<()> {
+    let cluster = with_backup(options(1)).await?;
+    let mut segments: Vec<String> = Vec::new();
+    for _ in 0..3 {
+        insert_rows(&cluster, 1).await?;
+        segments.push(
+            cluster
+                .direct("n1")?
+                .value("SELECT pg_walfile_name(pg_switch_wal())")
+                .await?,
+        );
+    }
+    ctl(&cluster, "backup check").await?;
+    resize(&cluster, &format!("*/{}-*", segments[1]), "100")?;
+
+    let failed = cluster.ctl().run(&["backup", "prove"]).await?;
+    let corrupt = format!("WAL file {} is corrupt", segments[1]);
+    ensure!(
+        failed.stderr.contains(&corrupt) && failed.stderr.contains("use `--to "),
+        "{failed:?}"
+    );
+    ctl(&cluster, "backup check").await?;
+    let list: Value = cluster.ctl().json(&["backup", "list"]).await?;
+    assert_eq!(list["windows"][0]["next_wal_file"], segments[1]);
+    ensure!(
+        list["windows"][1].is_object() && list.to_string().contains(&corrupt),
+        "{list}"
+    );
+    cluster.finish();
+    Ok(())
+}

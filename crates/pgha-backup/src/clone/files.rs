@@ -13,8 +13,9 @@ use pgha_data::swap::COPIED_FILE;
 use pgha_data::{FileError, tablespaces, wal_directory, write_atomically};
 use pgha_guard::clock;
 use pgha_node::postgres::JobContext;
-use pgha_pgbackrest::{Backup, ToolOutput};
+use pgha_pgbackrest::ToolOutput;
 
+use crate::recovery::start::RestoreStart;
 use crate::recovery::{CLONE_PORT, Recovery};
 
 /// pgBackRest keeps this file in a directory while it restores there, and accepts `--delta` then.
@@ -40,9 +41,10 @@ pub(super) fn has_begun(directory: &Path) -> bool {
 pub(super) async fn restore(
     job: &JobContext,
     recovery: &Recovery,
-    backup: &Backup,
+    start: &RestoreStart,
     tablespaces: &BTreeMap<u32, PathBuf>,
 ) -> Result<(), String> {
+    let backup = &start.backup;
     let (directory, label) = (&recovery.data_dir, &backup.label);
     let live = &job.worker.server().layout.data_dir;
     let mut arguments = prepare(directory, live, tablespaces).map_err(|error| error.to_string())?;
@@ -81,6 +83,7 @@ pub(super) async fn restore(
         ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
     };
     let restored = recovery.tool.run("restore", &arguments, on_output).await;
+    recovery.record_outcome(start, &restored).await;
     restored.map_err(|failure| match failure.is_damaged_backup() {
         true => format!("backup {label} is damaged: {failure}"),
         false => failure.text,

@@ -21,7 +21,6 @@ use pgha_data::{
 };
 use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{JobContext, RepositoryClone, check_clone_space, query_primary};
-use pgha_pgbackrest::Backup;
 use pgha_postgres::job::install_clone;
 use pgha_postgres::private_processes::kill_processes_in;
 use tokio::time::{Instant, sleep};
@@ -159,7 +158,7 @@ impl Cloner<'_> {
     async fn check(&self) -> Result<(), String> {
         self.backups.query_repository(QUERY_TIMEOUT).await?;
         let ReplayTarget { start, end } = ReplayTarget::find(self.node, self.backups).await?;
-        self.check_backup(&start.backup).await?;
+        self.check_backup(&start).await?;
         let live = &self.job.worker.server().layout.data_dir;
         match ArchivedWal::open(
             &start.archive,
@@ -175,9 +174,12 @@ impl Cloner<'_> {
     }
 
     /// Returns the tablespaces of a backup that a clone can start from.
-    async fn check_backup(&self, backup: &Backup) -> Result<BTreeMap<u32, PathBuf>, String> {
-        let label = &backup.label;
-        if backup.has_errors {
+    async fn check_backup(&self, start: &RestoreStart) -> Result<BTreeMap<u32, PathBuf>, String> {
+        let label = &start.backup.label;
+        if start.damage.affects(label) {
+            return Err(format!("backup {label} is damaged"));
+        }
+        if start.backup.has_errors {
             return Err(format!(
                 "backup {label} has corrupt pages: see `pgha-ctl doctor`"
             ));
@@ -266,8 +268,8 @@ impl Cloner<'_> {
         let mut target = unless_cancelled(job, ReplayTarget::find(node, self.backups)).await?;
         if !self.can_replay(&target.start) {
             let restore = async {
-                let backup = &target.start.backup;
-                files::restore(job, recovery, backup, &self.check_backup(backup).await?).await?;
+                let start = &target.start;
+                files::restore(job, recovery, start, &self.check_backup(start).await?).await?;
                 // The primary may have changed meanwhile.
                 ReplayTarget::find(node, self.backups).await
             };

@@ -17,6 +17,7 @@ use crate::REPOSITORY_TIMEOUT;
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::{self, ResolvedTarget};
 use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
+use crate::repository::damage::Damage;
 use crate::repository::wal::ArchivedWal;
 
 const TABLESPACES: &str = ".tablespaces-";
@@ -172,7 +173,9 @@ impl Recovery {
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
         });
-        ran.await?;
+        let restored = ran.await;
+        self.record_outcome(start, &restored).await;
+        restored?;
         self.refuse_shared_tablespaces()?;
         match self
             .beside
@@ -182,6 +185,23 @@ impl Recovery {
             Some(live) => wal_directory::relocate(&self.data_dir, live)
                 .map_err(|error| error.to_string().into()),
             None => Ok(()),
+        }
+    }
+
+    /// Records in the repository whether the backup was damaged.
+    pub(crate) async fn record_outcome(
+        &self,
+        start: &RestoreStart,
+        restored: &Result<(), Failure>,
+    ) {
+        let label = &start.backup.label;
+        let change = |damage: &mut Damage| match restored {
+            Ok(()) => damage.backups.retain(|it| it != label),
+            Err(failure) if failure.is_damaged_backup() => damage.backups.extend([label.clone()]),
+            Err(_) => {}
+        };
+        if self.purpose != Purpose::NewCluster {
+            Damage::update(&start.archive, change).await;
         }
     }
 
@@ -246,7 +266,7 @@ impl Recovery {
         Ok((start, point))
     }
 
-    async fn open_wal(
+    pub(super) async fn open_wal(
         &self,
         start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
@@ -262,6 +282,7 @@ impl Recovery {
         }
         let mut wal = wal.ok_or("the backup's control file is unreadable")?;
         wal.more_wal.clone_from(&self.more_wal);
+        wal.records_damage = self.purpose != Purpose::NewCluster;
         Ok(wal)
     }
 

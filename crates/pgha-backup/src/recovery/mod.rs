@@ -315,7 +315,8 @@ impl Recovery {
             let (_, rest) = line.split_once("restored log file \"")?;
             rest.split_once('"')
         });
-        files.next_back().map(|(file, _)| file.to_owned())
+        let segment = files.rfind(|(file, _)| !file.ends_with(".history"));
+        segment.map(|(file, _)| file.to_owned())
     }
 
     /// Why PostgreSQL exited, according to its log.

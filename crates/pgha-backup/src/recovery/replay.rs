@@ -9,18 +9,21 @@ use pgha_core::Lsn;
 use pgha_data::control::ClusterState;
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::timeline::{correct_history, history_path, parse_history};
-use pgha_data::{ControlData, FileError, remove_lock_records, tablespaces};
+use pgha_data::{ControlData, FileError, remove_lock_records, segment_number, tablespaces};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use crate::recovery::start::RestoreStart;
+use crate::recovery::target::{ResolvedTarget, gap_error};
 use crate::recovery::{
     CLONE_PORT, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance,
     ReplayEnd, StopPoint,
 };
 use crate::repository::cluster_file::LIBRARIES;
 use crate::repository::timeline::TimelineHistory;
+use crate::repository::wal::Wal as _;
 use crate::sql;
 
 const HBA_FILE: &str = "restore.hba";
@@ -52,13 +55,14 @@ impl StartOptions {
 }
 
 impl Recovery {
-    /// Starts PostgreSQL and replays WAL up to `stop`.
+    /// Starts PostgreSQL and replays WAL up to the target.
     pub(crate) async fn recover(
         &self,
-        history: &TimelineHistory,
-        stop: &StopPoint,
+        start: &RestoreStart,
+        point: &ResolvedTarget,
         on_progress: &ProgressFn<'_>,
     ) -> Result<RecoveryInstance, String> {
+        let (history, stop) = (&start.history, &point.stop);
         let (mut options, mut until) = (StartOptions::default(), None);
         options.raise_limits(self);
         loop {
@@ -79,8 +83,10 @@ impl Recovery {
                 running(None).shut_down().await;
                 continue;
             }
-            let Some(mut end) = arrived? else {
-                return Ok(running(None));
+            let mut end = match arrived {
+                Ok(Some(end)) => end,
+                Ok(None) => return Ok(running(None)),
+                Err(why) => return Err(self.explain(start, why).await),
             };
             // The WAL replayed after a restart may contain no commit.
             until = end.until.take().or(until);
@@ -100,6 +106,22 @@ impl Recovery {
             }
             end.until = until;
             return Ok(running(Some(end)));
+        }
+    }
+
+    /// Replaces the reason for an early end of replay if the next WAL file is corrupt.
+    async fn explain(&self, start: &RestoreStart, why: String) -> String {
+        let Ok(mut wal) = self.open_wal(start, &|_| {}).await else {
+            return why;
+        };
+        let bytes = wal.segment_bytes;
+        let last = self
+            .last_restored_file()
+            .and_then(|it| segment_number(&it, bytes));
+        let next = last.map_or(start.backup.start.0 / bytes, |it| it + 1);
+        match wal.read_segment(next).await {
+            Ok(None) if wal.is_corrupt(next) => gap_error(&mut wal, start, next).await,
+            _ => why,
         }
     }
 
@@ -292,7 +314,11 @@ impl Recovery {
 
     /// Fails unless replay got past `lsn`. PostgreSQL treats a corrupt WAL file as the end of the
     /// WAL.
-    pub(crate) fn ensure_reached(&self, lsn: Lsn) -> Result<(), String> {
+    pub(crate) async fn ensure_reached(
+        &self,
+        start: &RestoreStart,
+        lsn: Lsn,
+    ) -> Result<(), String> {
         let end = || -> Option<Lsn> {
             let control = ControlData::read(&self.installation, &self.data_dir).ok()?;
             let history =
@@ -306,14 +332,15 @@ impl Recovery {
                 let tail = self.log_tail();
                 let last = tail.split_once("last completed transaction was at log time ");
                 let last = last.and_then(|(_, rest)| rest.lines().next());
-                Err(format!(
+                let why = format!(
                     "WAL replay stopped after {}, but the repository has later WAL: the next file \
                      is missing or corrupt. To recover the earlier data, restore into an empty \
                      directory with `--to` set to a time before {}",
                     self.last_restored_file()
                         .unwrap_or_else(|| "the backup".to_owned()),
                     last.unwrap_or("that point")
-                ))
+                );
+                Err(self.explain(start, why).await)
             }
         }
     }

@@ -10,6 +10,7 @@ use pgha_data::timeline::{history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Backup, Pgbackrest, Target};
 
 use crate::repository::archive::{Archive, Listing};
+use crate::repository::damage::Damage;
 use crate::repository::ownership::record::{FILE, OwnerRecord};
 use crate::repository::timeline::TimelineHistory;
 use crate::time;
@@ -34,6 +35,7 @@ pub(crate) struct RestoreStart {
     pub(crate) oldest_backup_end: Lsn,
     /// The newest archived WAL file of the history's last timeline.
     pub(crate) newest_wal_file: Option<String>,
+    pub(crate) damage: Damage,
     /// What operators should know about this choice.
     pub(crate) warnings: Vec<String>,
 }
@@ -135,6 +137,7 @@ impl RestoreStart {
                 .await?
                 .map(|(name, _)| name),
             highest: highest.max(owner.start()).max(owner.timeline),
+            damage: Damage::load(&archive).await?,
             archive,
             backup,
             history,
@@ -142,10 +145,10 @@ impl RestoreStart {
         })
     }
 
-    /// This start and those from older backups, best first: no corrupt pages, then newest.
+    /// This start and those from older backups, best first: not damaged, no corrupt pages, newest.
     pub(crate) fn alternatives(&self) -> impl Iterator<Item = Self> {
         let mut backups = Vec::from_iter([&self.backup].into_iter().chain(&self.older));
-        backups.sort_by_key(|it| it.has_errors);
+        backups.sort_by_key(|it| (self.damage.affects(&it.label), it.has_errors));
         backups.into_iter().map(|backup| Self {
             backup: backup.clone(),
             ..self.clone()

@@ -88,15 +88,21 @@ pub(crate) async fn find(
     let found = search(files, first, micros).await?;
     let last = found.last.filter(|last| last.at >= start.backup.end);
     let until = last.and_then(|last| Timestamp::from_microsecond(last.micros).ok());
-    if !found.has_later_record {
-        let target = match last {
-            Some(last) => last.at.to_string(),
-            None => start.backup.label.clone(),
-        };
-        check_wal_end(files, start, found.end, time, &target)?;
-    }
     if let Some(last) = last {
         check_continuous(files, start, last.at).await?;
+    }
+    if !found.has_later_record {
+        let newest = start.newest_wal_file.as_deref();
+        if newest.and_then(|name| segment_number(name, files.segment_bytes)) >= Some(found.end) {
+            return Err(gap_error(files, start, found.end).await);
+        }
+        if let Some(time) = time {
+            let target = last.map_or_else(|| start.backup.label.clone(), |it| it.at.to_string());
+            return Err(format!(
+                "the repository has nothing later than {time}, so changes from shortly before that \
+                 time may also be missing: use `--to {target}`, the latest available recovery target"
+            ));
+        }
     }
     let stop = match (time, last) {
         // Beyond a fork, the old timeline has changes that this history discarded.
@@ -176,50 +182,48 @@ pub(crate) async fn check_continuous(
     lsn: Lsn,
 ) -> Result<(), String> {
     let (bytes, mut index) = (files.segment_bytes, SegmentIndex::default());
-    let missing = index
-        .first_missing(
-            &start.archive,
-            &start.history,
-            start.backup.start.0 / bytes,
-            bytes,
-        )
-        .await?;
-    // A second repository or the additional WAL directory may have it.
-    if missing > lsn.0 / bytes || files.read_segment(missing).await?.is_some() {
-        return Ok(());
+    index.corrupt.clone_from(&start.damage.wal_files);
+    let mut next = start.backup.start.0 / bytes;
+    loop {
+        next = index
+            .first_missing(&start.archive, &start.history, next, bytes)
+            .await?;
+        if next > lsn.0 / bytes {
+            return Ok(());
+        }
+        // It may have been repaired, or be in a second repository or the additional WAL directory.
+        if files.read_segment(next).await?.is_none() {
+            return Err(gap_error(files, start, next).await);
+        }
+        next += 1;
     }
-    Err(format!(
-        "{}, so recovery cannot reach {lsn}: choose a target in one of the recovery windows that \
-         `pgha-ctl backup list` shows",
-        files.describe_gap(missing)
-    ))
 }
 
-/// Fails if the archive has the unreadable segment `end` or a later one, or ends before `time`.
-/// `target` is the last reachable recovery target.
-fn check_wal_end(
-    files: &ArchivedWal,
-    start: &RestoreStart,
-    end: u64,
-    time: Option<Timestamp>,
-    target: &str,
-) -> Result<(), String> {
-    let newest = start
-        .newest_wal_file
-        .as_deref()
-        .and_then(|name| segment_number(name, files.segment_bytes));
-    if newest.is_some_and(|newest| newest >= end) {
-        return Err(format!(
-            "{}, so recovery past it requires a later backup: use `--to {target}` to stop before it",
-            files.describe_gap(end)
-        ));
+/// Names a segment that cannot be read, and the last target before it.
+pub(super) async fn gap_error(files: &mut ArchivedWal, start: &RestoreStart, gap: u64) -> String {
+    let (bytes, end) = (files.segment_bytes, start.backup.end);
+    let mut target = start.backup.label.clone();
+    for number in (end.0 / bytes..gap).rev() {
+        let times = files
+            .read_segment(number)
+            .await
+            .ok()
+            .flatten()
+            .map(|it| it.times);
+        let is_last = |it: &TimedRecord| it.ends_transaction && it.at >= end;
+        if let Some(last) = times.unwrap_or_default().into_iter().rfind(is_last) {
+            target = last.at.to_string();
+            break;
+        }
     }
-    time.map_or(Ok(()), |time| {
-        Err(format!(
-            "the repository has nothing later than {time}, so changes from shortly before that \
-             time may also be missing: use `--to {target}`, the latest available recovery target"
-        ))
-    })
+    let advice = match end.0 <= gap * bytes {
+        true => format!("use `--to {target}` to stop before it"),
+        false => format!("choose a target before the start of backup {target}"),
+    };
+    format!(
+        "{}, so recovery past it requires a later backup: {advice}",
+        files.describe_gap(gap)
+    )
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ impl Directories for Archive {
 #[derive(Default)]
 pub(crate) struct SegmentIndex {
     scan: u64,
+    /// These files count as missing.
+    pub(crate) corrupt: BTreeSet<String>,
     /// For each directory: the scan that listed it, and the ends of its segments' names.
     directories: BTreeMap<String, (u64, BTreeSet<NameEnd>)>,
 }
@@ -96,7 +98,8 @@ impl SegmentIndex {
         bytes: u64,
     ) -> Result<u64, String> {
         loop {
-            let Some(name) = history.stored_name(&history.segment_name(number, bytes)) else {
+            let name = history.stored_name(&history.segment_name(number, bytes));
+            let Some(name) = name.filter(|it| !self.corrupt.contains(it)) else {
                 return Ok(number);
             };
             let (directory, segment) = split(&name);

@@ -4,6 +4,7 @@ pub(crate) mod archive;
 pub(crate) mod check;
 pub(crate) mod cluster_file;
 pub(crate) mod continuity;
+pub(crate) mod damage;
 pub(crate) mod ownership;
 #[cfg(test)]
 mod released;

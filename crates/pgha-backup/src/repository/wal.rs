@@ -11,6 +11,7 @@ use pgha_pgbackrest::Failure;
 
 use crate::repository::archive::Archive;
 use crate::repository::cluster_file;
+use crate::repository::damage::Damage;
 use crate::repository::timeline::TimelineHistory;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,6 +44,8 @@ pub(crate) struct ArchivedWal {
     pub(crate) fork: Option<Lsn>,
     /// The files that were found to be corrupt. They count as missing.
     corrupt: BTreeSet<String>,
+    /// `pgha restore` may be reading the repository of a live cluster.
+    pub(crate) records_damage: bool,
 }
 
 impl ArchivedWal {
@@ -69,16 +72,32 @@ impl ArchivedWal {
             open: WalFiles::new(control.wal_segment_bytes),
             fork: None,
             corrupt: BTreeSet::new(),
+            records_damage: true,
         }))
     }
 
     /// Names a segment that could not be read, and why.
     pub(crate) fn describe_gap(&self, number: u64) -> String {
         let name = self.history.segment_name(number, self.segment_bytes);
-        match self.corrupt.contains(&name) {
+        match self.is_corrupt(number) {
             true => format!("WAL file {name} is corrupt in the repository"),
             false => format!("WAL file {name} is missing from the repository"),
         }
+    }
+
+    /// Whether a segment that was read has turned out to be corrupt.
+    pub(crate) fn is_corrupt(&self, number: u64) -> bool {
+        self.corrupt
+            .contains(&self.history.segment_name(number, self.segment_bytes))
+    }
+
+    /// Those of these files that are no longer corrupt, because they were repaired or have expired.
+    pub(crate) async fn repaired(&self, files: &BTreeSet<String>) -> Vec<String> {
+        let mut repaired = Vec::new();
+        for file in files {
+            repaired.extend(self.download(file).await.ok().map(|_| file.clone()));
+        }
+        repaired
     }
 
     async fn download(&self, file: &str) -> Result<Option<File>, Failure> {
@@ -103,7 +122,9 @@ impl ArchivedWal {
             match self.download(&stored).await {
                 Ok(None) => {}
                 Err(failure) if failure.is_corruption => {
-                    self.corrupt.insert(name.to_owned());
+                    if self.corrupt.insert(name.to_owned()) && self.records_damage {
+                        Damage::update(&self.archive, |it| it.wal_files.extend([stored])).await;
+                    }
                 }
                 found => return Ok(found?),
             }

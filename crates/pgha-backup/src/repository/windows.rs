@@ -12,11 +12,13 @@ use pgha_data::timeline::read_history;
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::archive::waiting_names;
+use pgha_pgbackrest::{Backup, Stanza};
 use tokio::time::timeout;
 
 use crate::repository::archive::Archive;
 use crate::repository::cluster_file;
 use crate::repository::continuity::{SegmentIndex, Span};
+use crate::repository::damage::Damage;
 use crate::repository::ownership::Archiving;
 use crate::repository::ownership::record::{FILE, OwnerRecord};
 use crate::repository::timeline::TimelineHistory;
@@ -45,6 +47,8 @@ pub(crate) struct Coverage {
     pub(crate) windows: Vec<Window>,
     /// The first missing segment of each gap that lies before a backup.
     pub(crate) gaps: BTreeSet<String>,
+    /// Describes each file that is known to be damaged.
+    pub(crate) damage: Vec<String>,
     /// Why a full backup is needed. Only the primary knows.
     pub(crate) problem: Option<String>,
     /// A restore would have every commit up to this time.
@@ -56,6 +60,8 @@ pub(crate) struct Coverage {
 pub(crate) struct ScanCache {
     archive: String,
     index: SegmentIndex,
+    /// Whether the corrupt files were read again.
+    pub(crate) has_rechecked: bool,
     /// The last timestamp in the segments that end windows, in microseconds.
     times: BTreeMap<String, Option<i64>>,
 }
@@ -117,9 +123,14 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
         .index
         .refresh(&archive, &archive.list().await?.directories)
         .await?;
+    let rechecks = is_archiving && !std::mem::replace(&mut cache.has_rechecked, true);
+    let damage = current_damage(&archive, &wal, &stanza, rechecks).await?;
+    cache.index.corrupt.clone_from(&damage.wal_files);
+    let mut usable = stanza.backups.clone();
+    usable.retain(|backup| !damage.affects(&backup.label));
     let spans = cache
         .index
-        .spans(&archive, &history, &stanza.backups, bytes)
+        .spans(&archive, &history, &usable, bytes)
         .await?;
 
     let name = |number| history.segment_name(number, bytes);
@@ -136,6 +147,7 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
             .skip(1)
             .map(|span| name(span.end))
             .collect(),
+        damage: damage.describe().collect(),
         ..Coverage::default()
     };
     let known = std::mem::take(&mut cache.times);
@@ -162,15 +174,10 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
     if let Some((first, current)) = pending {
         // Without a record there is no place to note that a gap was reported.
         let new = owner.and_then(|it| coverage.gaps.difference(&it.closed_gaps).next().cloned());
-        // pgBackRest alone cannot replay the renamed segments.
-        let start = record.start();
-        let moved = stanza
-            .backups
-            .iter()
-            .all(|it| it.timeline < start)
-            .then(|| format!("there is no backup since the cluster moved to timeline {start}"));
-        let problem = moved.or_else(|| problem(&spans, first, new, name));
-        coverage.problem = problem.filter(|_| !stanza.backups.is_empty());
+        coverage.problem = stanza.backups.last().and_then(|newest| {
+            backup_problem(newest, record.start(), &damage)
+                .or_else(|| problem(&spans, first, new, name))
+        });
         let is_current = spans
             .last()
             .is_some_and(|span| span.end >= current && !span.backups.is_empty());
@@ -187,6 +194,31 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
         backups.set_coverage(timeline, coverage.clone());
     }
     Ok(coverage)
+}
+
+/// Loads the known damage. With `rechecks`, first forgets what has been repaired or has expired.
+async fn current_damage(
+    archive: &Archive,
+    wal: &ArchivedWal,
+    stanza: &Stanza,
+    rechecks: bool,
+) -> Result<Damage, String> {
+    let mut damage = Damage::load(archive).await?;
+    let repaired = match rechecks {
+        true => wal.repaired(&damage.wal_files).await,
+        false => Vec::new(),
+    };
+    let forget = |damage: &mut Damage| {
+        damage.wal_files.retain(|it| !repaired.contains(it));
+        damage
+            .backups
+            .retain(|label| stanza.backups.iter().any(|it| it.label == *label));
+    };
+    if rechecks {
+        Damage::update(archive, forget).await;
+    }
+    forget(&mut damage);
+    Ok(damage)
 }
 
 /// The first segment that the primary has yet to archive, and the one that it writes.
@@ -239,6 +271,16 @@ fn window(span: &Span, last_micros: Option<i64>, end: String, now: i64) -> Optio
     })
 }
 
+/// Why later backups cannot build on the newest one. The cluster's history begins at `start`.
+fn backup_problem(newest: &Backup, start: TimelineId, damage: &Damage) -> Option<String> {
+    if damage.affects(&newest.label) {
+        return Some(format!("backup {} is damaged", newest.label));
+    }
+    // pgBackRest alone cannot replay the renamed segments.
+    (newest.timeline < start)
+        .then(|| format!("there is no backup since the cluster moved to timeline {start}"))
+}
+
 /// Why a full backup is needed. The primary has archived or dropped every segment before `pending`.
 fn problem(
     spans: &[Span],
@@ -262,8 +304,6 @@ fn problem(
 
 #[cfg(test)]
 mod tests {
-    use pgha_pgbackrest::Backup;
-
     use super::*;
 
     fn span(ended: &[i64], end: u64) -> Span {

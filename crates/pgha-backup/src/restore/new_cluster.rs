@@ -188,9 +188,7 @@ async fn recover(
     )
     .map_err(|error| error.to_string())?;
     on_progress("replaying WAL".to_owned());
-    let running = recovery
-        .recover(&start.history, &point.stop, &on_progress)
-        .await?;
+    let running = recovery.recover(&start, &point, &on_progress).await?;
     if is_copy {
         let detached = sql::detach_subscriptions(&running.connect().await?).await;
         for name in
@@ -203,9 +201,10 @@ async fn recover(
     }
     running.stop().await?;
     recovery.correct_history()?;
-    point
-        .must_reach
-        .map_or(Ok(()), |lsn| recovery.ensure_reached(lsn))
+    match point.must_reach {
+        Some(lsn) => recovery.ensure_reached(&start, lsn).await,
+        None => Ok(()),
+    }
 }
 
 /// Lists what the new cluster inherits, and what is left to the operator.

@@ -24,6 +24,7 @@ use pgha_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::start::RestoreStart;
+use crate::recovery::target::ResolvedTarget;
 use crate::recovery::{PORT, Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
 use crate::repository::timeline::TimelineHistory;
 use crate::requests::archive_all;
@@ -186,9 +187,7 @@ async fn stage(
         let (start, point) = recovery
             .restore_intact(&target, resolved, &report_progress)
             .await?;
-        let mut running = recovery
-            .recover(&start.history, &point.stop, &report_progress)
-            .await?;
+        let mut running = recovery.recover(&start, &point, &report_progress).await?;
         let mut end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
         // PostgreSQL does not count the commit at which replay has stopped.
         let known = point
@@ -197,10 +196,8 @@ async fn stage(
         let until = known.or(end.until);
         if let Some(row) = fork_row_after(&state.lineage, &start.history, end.lsn) {
             running.stop().await?;
-            let before = StopPoint::Before(row);
-            running = recovery
-                .recover(&start.history, &before, &report_progress)
-                .await?;
+            let before = ResolvedTarget::at(StopPoint::Before(row));
+            running = recovery.recover(&start, &before, &report_progress).await?;
             end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
         }
         let until = until.unwrap_or_else(|| "the end of the backup".to_owned());

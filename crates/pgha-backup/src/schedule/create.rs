@@ -128,6 +128,7 @@ pub(crate) fn needs_full_backup(backups: &Backups) -> bool {
 /// the same backup would be due again.
 async fn verify(node: &Node, backups: &Backups) -> Result<(), String> {
     let unread = |why| format!("the repository could not be checked afterwards: {why}");
+    backups.scan_cache.lock().await.has_rechecked = false;
     let mut coverage = windows::scan(node, backups).await.map_err(unread)?;
     if coverage.problem.is_some() {
         update_record(node, backups, |record| record.closed_gaps = coverage.gaps).await?;

@@ -149,12 +149,10 @@ async fn restore_and_verify(
     let tried = async {
         let (start, point) = recovery.resolve(target, start, &forward_progress).await?;
         recovery.restore(&start, &forward_progress).await?;
-        let running = recovery
-            .recover(&start.history, &point.stop, &forward_progress)
-            .await?;
+        let running = recovery.recover(&start, &point, &forward_progress).await?;
         if let Some(lsn) = point.must_reach {
             recovery.correct_history()?;
-            recovery.ensure_reached(lsn)?;
+            recovery.ensure_reached(&start, lsn).await?;
         }
         report_progress("reading all restored data");
         running.read_all().await?;
