@@ -82,8 +82,7 @@ pub(crate) fn all(backups: &Backups, is_primary: bool) -> BTreeMap<String, (Stri
         .as_ref()
         .and_then(|stanza| stanza.backups.last());
     if let Some(Backup { label, .. }) = newest.filter(|backup| backup.has_errors) {
-        let hint =
-            "once `pgha-ctl verify` finds no corruption, run `pgha-ctl backup now --kind full`";
+        let hint = "once `pgha-ctl verify` finds no corruption, run `pgha-ctl backup now --kind full`; until then, no intact backup expires";
         add(
             "pages",
             format!("backup {label} contains corrupt pages"),
@@ -115,7 +114,8 @@ pub(crate) fn all(backups: &Backups, is_primary: bool) -> BTreeMap<String, (Stri
     }
     if let Some((why, _)) = &known.last_failure {
         let text = format!("the last backup failed: {why}");
-        let hint = "pgha retries every 10 minutes; run `pgha-ctl backup now` to retry immediately";
+        let hint =
+            "pgha retries after 10 minutes or more; run `pgha-ctl backup now` to retry immediately";
         add("backup", text, hint);
     }
     let stanza = known.stanza.as_ref();

@@ -102,6 +102,11 @@ impl Conf {
         write_atomically(&file_in(&self.directory), &self.text(), 0o600)
     }
 
+    /// Whether the user's options let a backup expire older ones.
+    pub fn expires(&self) -> bool {
+        !self.text().lines().any(|line| line == "expire-auto=n")
+    }
+
     fn text(&self) -> String {
         let mut lines = Lines(String::from("# Written by pgha at each start.\n[global]\n"));
         // Defaults, which user options may override.
@@ -137,8 +142,17 @@ impl Conf {
         global
             .entry("compress-type".to_owned())
             .or_insert_with(|| compression.to_owned());
-        let (of_commands, global): (Options, Options) =
+        let (mut of_commands, global): (Options, Options) =
             global.into_iter().partition(|(name, _)| name.contains(':'));
+        // pgha runs `expire` after the backup, instead of as a part of it.
+        for (name, value) in of_commands.clone() {
+            if let Some(name) = name
+                .strip_prefix("backup:")
+                .filter(|it| it.contains("-retention-"))
+            {
+                of_commands.insert(format!("expire:{name}"), value);
+            }
+        }
         for (name, values) in &global {
             lines.add_all(name, values);
         }

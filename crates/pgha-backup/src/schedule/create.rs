@@ -8,11 +8,12 @@ use pgha_core::{Lsn, MemberName};
 use pgha_node::context::Node;
 use pgha_node::lag::lag_of;
 use pgha_pgbackrest::archive::{close_gap, gap};
-use pgha_pgbackrest::{Kind, ToolOutput};
+use pgha_pgbackrest::{Conf, Kind, ToolOutput};
 use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
+use crate::conf::conf;
 use crate::repository::archive::Archive;
 use crate::repository::ownership::record::{FILE, OwnerRecord};
 use crate::repository::ownership::{update_record, wait_until_archiving};
@@ -169,12 +170,10 @@ async fn run_local_backup(
 ) -> Result<String, String> {
     let name = &node.config.name;
     let began = Instant::now();
-    let mut arguments = vec![format!("--type={}", kind.as_str())];
-    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
-    let owner: Option<OwnerRecord> = Archive::new(&backups.tool, &stanza)?.load(FILE).await?;
-    if skips_expiry || owner.is_some_and(|it| it.keeps_other_history) {
-        arguments.push("--no-expire-auto".to_owned());
-    }
+    let mut arguments = vec![
+        format!("--type={}", kind.as_str()),
+        "--no-expire-auto".to_owned(),
+    ];
     if let Some(RemotePrimary { primary, data_dir }) = remote {
         // The repository host may be a witness or broken, so it reads the data from the primary.
         let is_repository_host = hosts_repository(backups, name);
@@ -214,9 +213,30 @@ async fn run_local_backup(
     } else {
         kind
     };
-    Ok(format!(
-        "{name} completed {kind} backup {label} in {seconds} s"
-    ))
+    let text = format!("{name} completed {kind} backup {label} in {seconds} s");
+    if !skips_expiry && let Err(why) = expire(node, backups).await {
+        return Err(format!("{text}, but could not expire older backups: {why}"));
+    }
+    Ok(text)
+}
+
+/// Applies the retention policy, unless that could remove the last intact backup.
+async fn expire(node: &Node, backups: &Backups) -> Result<(), String> {
+    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    let owner: Option<OwnerRecord> = Archive::new(&backups.tool, &stanza)?.load(FILE).await?;
+    let is_worse = stanza.backups.last().is_some_and(|it| it.has_errors)
+        && stanza.backups.iter().any(|it| !it.has_errors);
+    let conf = Conf {
+        credentials: backups.state().credentials.clone(),
+        ..conf(&node.config, &backups.config)
+    };
+    if is_worse || owner.is_some_and(|it| it.keeps_other_history) || !conf.expires() {
+        return Ok(());
+    }
+    Ok(backups
+        .tool
+        .run("expire", &["--repo=1".to_owned()], |_| {})
+        .await?)
 }
 
 /// The member that makes the backup, if it is not this one.
