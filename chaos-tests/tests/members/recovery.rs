@@ -8,6 +8,7 @@ mod members;
 mod repository;
 mod restores;
 mod s3;
+mod tablespaces;
 
 use anyhow::{Result, ensure};
 use pgha_harness::{Cluster, ClusterOptions, wait};

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::files::{At, FileError, names_in};
+use crate::files::{At, FileError, names_in, sync_parent};
 
 /// The prefix of the directories that clones create.
 const CLONE_DIR_PREFIX: &str = "pgha-copy-";
@@ -115,13 +115,40 @@ pub fn create_for_clone(location: &Path) -> Result<PathBuf, FileError> {
     make_in(home)
 }
 
+/// Like [`create_for_clone`], but the files go into `directory`, on another disk. The returned path
+/// leads there through the tablespace's own location, so the next clone returns to that.
+pub fn create_elsewhere(location: &Path, directory: &Path) -> Result<PathBuf, FileError> {
+    // pgBackRest refuses a link to a link, and base backups a path of over 99 bytes.
+    const INNER: &str = "r";
+    let link = create_for_clone(location)?;
+    fs::create_dir_all(directory.join(INNER)).at("create", directory)?;
+    fs::remove_dir(&link)
+        .and_then(|()| symlink(directory, &link))
+        .at("create", &link)?;
+    Ok(link.join(INNER))
+}
+
 /// The directory in which the tablespace was created. The source may itself be a clone.
-fn original_location(location: &Path) -> &Path {
-    let is_clone = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(CLONE_DIR_PREFIX);
-    match (location.file_name(), location.parent()) {
-        (Some(name), Some(parent)) if is_clone(name) => parent,
-        _ => location,
-    }
+pub fn original_location(location: &Path) -> &Path {
+    let is_clone = |path: &&Path| {
+        let name = path.file_name().unwrap_or_default();
+        name.to_string_lossy().starts_with(CLONE_DIR_PREFIX)
+    };
+    let clone = location.ancestors().take(2).find(is_clone);
+    clone.and_then(Path::parent).unwrap_or(location)
+}
+
+/// Adds an empty tablespace to a data directory, as replaying its creation would.
+pub fn link(data_dir: &Path, major: u32, oid: u32, location: &Path) -> Result<(), FileError> {
+    let files = location.join(format!("PG_{major}_{}", catalog_version(data_dir)?));
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&files)
+        .at("create", &files)?;
+    let link = data_dir.join(format!("pg_tblspc/{oid}"));
+    symlink(location, &link).at("create", &link)?;
+    sync_parent(&link)
 }
 
 /// Returns true if a clone created this location, so that no other server uses it.
@@ -200,17 +227,50 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
                  manually if no other server uses them"
             );
         } else {
-            fs::remove_dir_all(location).at("remove", location)?;
+            remove_location(location)?;
         }
+    }
+    Ok(())
+}
+
+/// Removes what [`create_for_clone`] or [`create_elsewhere`] has returned.
+pub fn remove_location(location: &Path) -> Result<(), FileError> {
+    fs::remove_dir_all(location).at("remove", location)?;
+    let link = location.parent().filter(|it| is_clone_location(it));
+    if let Some((link, directory)) = link.and_then(|it| Some((it, fs::read_link(it).ok()?))) {
+        fs::remove_file(link).at("remove", link)?;
+        // Each goes only if it is empty.
+        directory
+            .ancestors()
+            .take(2)
+            .for_each(|it| drop(fs::remove_dir(it)));
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
-
     use super::*;
+
+    #[test]
+    fn a_tablespace_on_another_disk_remembers_its_location() {
+        let disk = tempfile::tempdir().unwrap();
+        let (home, other) = (disk.path().join("fast"), disk.path().join("restored/16384"));
+        let location = create_elsewhere(&home.join("pgha-copy-7"), &other).unwrap();
+        assert!(
+            location
+                .canonicalize()
+                .unwrap()
+                .starts_with(other.canonicalize().unwrap())
+        );
+        assert_eq!(
+            create_for_clone(&location).unwrap(),
+            home.join("pgha-copy-2")
+        );
+        remove_location(&location).unwrap();
+        assert_eq!(names_in(&home).unwrap(), ["pgha-copy-2"]);
+        assert_eq!(names_in(disk.path()).unwrap(), ["fast"]);
+    }
 
     /// PostgreSQL recovers such data only with `allow_in_place_tablespaces`.
     #[test]

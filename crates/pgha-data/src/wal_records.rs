@@ -1,11 +1,11 @@
-//! Reads WAL records (`xlogrecord.h`) as far as PITR needs them: timestamps and table locks.
-//! `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
+//! Reads WAL records (`xlogrecord.h`) as far as PITR needs them: timestamps, table locks and
+//! new tablespaces. `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pgha_core::Lsn;
 
@@ -22,6 +22,7 @@ const POSTGRES_EPOCH_MICROS: i64 = 946_684_800_000_000;
 /// The resource managers that matter here (`rmgrlist.h`).
 const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
+const TABLESPACE: u8 = 5;
 const STANDBY: u8 = 8;
 /// `XLOG` record types (`pg_control.h`).
 const CHECKPOINTS: [u8; 2] = [0x00, 0x10];
@@ -34,6 +35,10 @@ const WITH_TIME: [u8; 2] = [RESTORE_POINT, 0x90];
 const TRANSACTION_ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 /// A `STANDBY` record type (`standbydefs.h`).
 const LOCK: u8 = 0x00;
+/// A `TABLESPACE` record type (`tablespace.h`).
+const CREATE: u8 = 0x00;
+/// Where `xl_info`, `xl_rmid`, two bytes of padding and `xl_crc` begin in a record.
+const TYPE_OFFSET: usize = 16;
 /// The offset of `CheckPoint.time`, counted from the end of the record because version 19 has more
 /// data before it.
 const CHECKPOINT_TIME_FROM_END: usize = 24;
@@ -109,6 +114,41 @@ impl WalFiles {
         found
     }
 
+    /// Finds the creations of tablespaces in a segment, and returns their positions and OIDs. Makes
+    /// them no-ops, or undoes that with `is_replayed`, in a copy of the segment at `copy_of(number)`.
+    pub fn rewrite_tablespace_creations(
+        &self,
+        number: u64,
+        is_replayed: bool,
+        copy_of: impl Fn(u64) -> PathBuf,
+    ) -> io::Result<Vec<(Lsn, u32)>> {
+        // The padding tells these no-ops from others.
+        let (creation, no_op) = ([CREATE, TABLESPACE, 0], [NOOP, XLOG, TABLESPACE]);
+        let wanted = if is_replayed { creation } else { no_op };
+        let (mut found, mut changes) = (Vec::new(), Vec::new());
+        self.visit_segment(number, |record| {
+            let own = [record.info, record.kind, record.head[TYPE_OFFSET + 2]];
+            let data = record.data().filter(|_| own == creation || own == no_op);
+            // An in-place tablespace has an empty path, and stays inside the data directory.
+            if let Some((oid, [1..=u8::MAX, ..])) = data.and_then(<[u8]>::split_first_chunk) {
+                found.push((Lsn(record.at), u32::from_ne_bytes(*oid)));
+                changes.extend((own != wanted).then(|| (record.at, record.retyped(wanted))));
+            }
+        });
+        for (record, bytes) in changes {
+            let (mut file, at) = self.locate_type(record)?;
+            let path = copy_of(at / self.segment_bytes);
+            if !path.exists() {
+                io::copy(&mut file, &mut File::create(&path)?)?;
+            }
+            OpenOptions::new()
+                .write(true)
+                .open(path)?
+                .write_all_at(&bytes, at % self.segment_bytes)?;
+        }
+        Ok(found)
+    }
+
     /// Visits each record of a segment. Returns false if part of it could not be parsed.
     fn visit_segment(&self, number: u64, visit: impl FnMut(&Record)) -> bool {
         let begin = number * self.segment_bytes;
@@ -169,7 +209,7 @@ impl WalFiles {
         let length = u32::from_ne_bytes(head[..4].try_into().ok()?);
         let before = u64::from_ne_bytes(head[8..16].try_into().ok()?);
         let (info, kind) = (head[16] & 0xF0, head[17]);
-        if matches!(kind, XLOG | TRANSACTION) {
+        if matches!(kind, XLOG | TRANSACTION | TABLESPACE) {
             let length = (length as usize).clamp(RECORD_HEADER_BYTES, HEAD_BYTES);
             self.read(at, &mut head[..length])?;
         }
@@ -234,23 +274,36 @@ impl WalFiles {
         file.read_exact_at(bytes, at % self.segment_bytes).ok()
     }
 
-    /// Changes a byte of a record.
-    fn write(&self, record: u64, offset: usize, byte: u8) -> io::Result<()> {
-        let missing = || io::Error::from(io::ErrorKind::UnexpectedEof);
-        let at = match offset.checked_sub(self.page_remaining(record)) {
-            None => record + offset as u64,
+    /// The file and the position of a record's type and checksum. Alignment keeps them on one page.
+    fn locate_type(&self, record: u64) -> io::Result<(&File, u64)> {
+        let at = match TYPE_OFFSET.checked_sub(self.page_remaining(record)) {
+            None => Some(record + TYPE_OFFSET as u64),
             Some(beyond) => {
-                let next = record.next_multiple_of(WAL_PAGE_BYTES);
-                self.page_header(next).ok_or_else(missing)?.0 + beyond as u64
+                let next = self.page_header(record.next_multiple_of(WAL_PAGE_BYTES));
+                next.map(|(first, _)| first + beyond as u64)
             }
         };
-        let file = self.files.get(&(at / self.segment_bytes));
-        file.ok_or_else(missing)?
-            .write_all_at(&[byte], at % self.segment_bytes)
+        let found = at.and_then(|at| Some((self.files.get(&(at / self.segment_bytes))?, at)));
+        found.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
 
 impl Record {
+    /// The bytes at [`TYPE_OFFSET`] for another record type, resource manager and padding.
+    fn retyped(&self, [info, kind, padding]: [u8; 3]) -> Vec<u8> {
+        let (old, checksum) = self.head[TYPE_OFFSET..RECORD_HEADER_BYTES].split_at(4);
+        // The checksummed data ends with these bytes.
+        let new = [old[0] & 0x0F | info, kind, padding, old[3]];
+        let change = crc32c_delta(&Vec::from_iter(
+            old.iter().zip(new).map(|(old, new)| old ^ new),
+        ));
+        let checksum = checksum
+            .iter()
+            .zip(change.to_ne_bytes())
+            .map(|(old, change)| old ^ change);
+        new.into_iter().chain(checksum).collect()
+    }
+
     fn time(&self) -> Option<TimedRecord> {
         let number = |at: usize| {
             let bytes = self.data()?.get(at..at + 8)?;
@@ -324,18 +377,12 @@ pub fn remove_lock_records(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), Fi
     let mut locks = Vec::new();
     files.visit_range(from.0, to.0, |record| {
         if (record.kind, record.info) == (STANDBY, LOCK) {
-            locks.push((record.at, record.head));
+            locks.push((record.at, record.retyped([NOOP, XLOG, 0])));
         }
     });
-    for (at, head) in locks {
-        let checksum = u32::from_ne_bytes([head[20], head[21], head[22], head[23]]);
-        // The checksummed data ends with these two bytes and two unchanged ones.
-        let change = crc32c_delta(&[NOOP, STANDBY ^ XLOG, 0, 0]);
-        let new = (checksum ^ change).to_ne_bytes();
-        let changed = [head[16] | NOOP, XLOG, head[18], head[19]];
-        for (offset, byte) in (16..).zip(changed.into_iter().chain(new)) {
-            files.write(at, offset, byte).at("change", &wal)?;
-        }
+    for (record, changed) in locks {
+        let (file, at) = files.locate_type(record).at("change", &wal)?;
+        file.write_all_at(&changed, at % bytes).at("change", &wal)?;
     }
     Ok(())
 }

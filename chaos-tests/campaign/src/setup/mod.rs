@@ -269,13 +269,5 @@ async fn create_tablespace(world: &World<'_>) -> anyhow::Result<()> {
         }
         port.run("ALTER TABLE pgha_load SET TABLESPACE extra").await
     })
-    .await?;
-    if world.features.has(Feature::Backups) {
-        // pgha refuses to restore a backup that is older than a tablespace.
-        world
-            .operator()
-            .insist("backup now --yes --kind full")
-            .await?;
-    }
-    Ok(())
+    .await
 }

@@ -16,6 +16,7 @@ use pgha_node::postgres::JobContext;
 use pgha_pgbackrest::ToolOutput;
 
 use crate::recovery::start::RestoreStart;
+use crate::recovery::tablespaces::TABLESPACES;
 use crate::recovery::{CLONE_PORT, Recovery};
 
 /// pgBackRest keeps this file in a directory while it restores there, and accepts `--delta` then.
@@ -125,7 +126,10 @@ fn prepare(
     let mut options = Vec::new();
     for (oid, location) in locations {
         let name = format!("pg_tblspc/{oid}");
-        let location = fs::read_link(live.join(&name)).unwrap_or_else(|_| location.clone());
+        // Release 0.5.0 restored tablespaces to the data disk without noting where they belong.
+        let is_own_disk = |it: &PathBuf| !it.to_string_lossy().contains(TABLESPACES);
+        let own = fs::read_link(live.join(&name)).ok().filter(is_own_disk);
+        let location = own.unwrap_or_else(|| location.clone());
         let target = link(&directory.join(name), || {
             tablespaces::create_for_clone(&location).map(Some)
         })?;

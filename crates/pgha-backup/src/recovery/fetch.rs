@@ -1,9 +1,7 @@
 //! Fetches data from the repository: the last intact backup before a recovery target.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use pgha_data::{tablespaces, wal_directory};
@@ -20,43 +18,7 @@ use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
 use crate::repository::damage::Damage;
 use crate::repository::wal::ArchivedWal;
 
-const TABLESPACES: &str = ".tablespaces-";
-/// Extra free space needed for WAL during replay.
-const WAL_HEADROOM_BYTES: u64 = 1 << 30;
-
 impl Recovery {
-    /// An unused directory for tablespaces. An earlier one may be in use if its data replaced a
-    /// member's.
-    fn new_tablespace_dir(&self) -> PathBuf {
-        let name = |number: u32| {
-            let mut name = self.data_dir.clone().into_os_string();
-            name.push(format!("{TABLESPACES}{number}"));
-            PathBuf::from(name)
-        };
-        let mut names = (1..).map(name);
-        names.find(|name| !name.exists()).unwrap_or_else(|| name(0))
-    }
-
-    /// Replay would recreate a tablespace that is newer than the backup at its original path, which
-    /// holds the files of this host's live PostgreSQL.
-    fn refuse_shared_tablespaces(&self) -> Result<(), String> {
-        let names = |data_dir: &Path| -> BTreeSet<OsString> {
-            let links = fs::read_dir(data_dir.join("pg_tblspc"));
-            let links = links.into_iter().flatten().flatten();
-            links.map(|link| link.file_name()).collect()
-        };
-        let of_host = self.beside.as_deref().map(names).unwrap_or_default();
-        match of_host.is_subset(&names(&self.data_dir)) {
-            true => Ok(()),
-            false => Err(
-                "a tablespace was created after that backup, and recovery would overwrite its \
-                 live files on this host: run `pgha-ctl backup now --kind full` and choose a \
-                 later recovery target, or run `pgha restore` on another host"
-                    .to_owned(),
-            ),
-        }
-    }
-
     /// Restores the best backup from which replay reaches the target. `resolved` is for the newest.
     pub(crate) async fn restore_intact(
         &self,
@@ -123,12 +85,13 @@ impl Recovery {
             cleared
                 .map_err(|error| format!("could not clear {}: {error}", self.data_dir.display()))?;
         }
+        let _ = fs::remove_dir_all(self.rewritten_wal_dir());
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.data_dir);
         made.map_err(|error| format!("{}: {error}", self.data_dir.display()))?;
-        let needs = start.backup.bytes.saturating_add(WAL_HEADROOM_BYTES);
+        let needs = start.space_needed();
         if let Some(free) = free_space(&self.data_dir).filter(|free| *free < needs) {
             return Err(format!(
                 "the restore needs {} MiB, but only {} MiB is free in {}",
@@ -139,9 +102,8 @@ impl Recovery {
             .into());
         }
         let mut arguments = vec![format!("--pg1-path={}", self.data_dir.display())];
-        if self.beside.is_some() {
-            let tablespaces = self.new_tablespace_dir();
-            arguments.push(format!("--tablespace-map-all={}", tablespaces.display()));
+        for (oid, location) in self.create_locations(start).await? {
+            arguments.push(format!("--tablespace-map={oid}={}", location.display()));
         }
         arguments.push(format!("--set={label}"));
         // pgBackRest 2.55 and later would demand a backup in the history of the newest timeline.
@@ -176,7 +138,6 @@ impl Recovery {
         let restored = ran.await;
         self.record_outcome(start, &restored).await;
         restored?;
-        self.refuse_shared_tablespaces()?;
         match self
             .beside
             .as_ref()
@@ -296,22 +257,13 @@ impl Recovery {
         if live.is_some() && live != wal(&self.data_dir) {
             wal_directory::remove(&self.data_dir).map_err(|error| error.to_string())?;
         }
-        let links = fs::read_dir(self.data_dir.join("pg_tblspc"));
-        let links = links.into_iter().flatten().flatten();
-        let targets =
-            links.filter_map(|link| Some(fs::read_link(link.path()).ok()?.parent()?.to_owned()));
-        let is_own = |directory: &PathBuf| directory.display().to_string().contains(TABLESPACES);
-        let own: BTreeSet<PathBuf> = targets.filter(is_own).collect();
-        for directory in own.into_iter().chain([self.data_dir.clone()]) {
-            let shown = directory.display().to_string();
-            let removed = tokio::task::spawn_blocking(move || fs::remove_dir_all(directory)).await;
-            match removed.map_err(|error| error.to_string())? {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(format!("could not remove {shown}: {error}"));
-                }
-                _ => {}
-            }
+        self.remove_tablespaces()?;
+        match fs::remove_dir_all(&self.data_dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!(
+                "could not remove {}: {error}",
+                self.data_dir.display()
+            )),
+            _ => Ok(()),
         }
-        Ok(())
     }
 }

@@ -5,6 +5,7 @@ mod fetch;
 mod replay;
 mod restore_command;
 pub(crate) mod start;
+pub(crate) mod tablespaces;
 pub(crate) mod target;
 
 use std::fs;

@@ -1,7 +1,7 @@
 //! Replays WAL up to the recovery target in a private PostgreSQL instance that only this OS user
 //! can reach.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
@@ -54,6 +54,12 @@ impl StartOptions {
     }
 }
 
+/// The location of a tablespace whose creation could not be replayed.
+fn missing_directory(exit_reason: &str) -> Option<String> {
+    let (_, rest) = exit_reason.split_once(": directory \"/")?;
+    Some(format!("/{}", rest.split_once("\" does not exist")?.0))
+}
+
 impl Recovery {
     /// Starts PostgreSQL and replays WAL up to the target.
     pub(crate) async fn recover(
@@ -65,6 +71,9 @@ impl Recovery {
         let (history, stop) = (&start.history, &point.stop);
         let (mut options, mut until) = (StartOptions::default(), None);
         options.raise_limits(self);
+        self.prepare_tablespaces(start, point, false, on_progress)
+            .await?;
+        let mut missing = BTreeSet::new();
         loop {
             let mut server = self.start(history, stop, &options)?;
             let arrived = self.wait_for_target(&mut server, on_progress).await;
@@ -86,7 +95,21 @@ impl Recovery {
             let mut end = match arrived {
                 Ok(Some(end)) => end,
                 Ok(None) => return Ok(running(None)),
-                Err(why) => return Err(self.explain(start, why).await),
+                Err(why) => {
+                    let directory = missing_directory(&why).filter(|it| missing.insert(it.clone()));
+                    match directory {
+                        None => return Err(self.explain(start, why).await),
+                        // A tablespace that has been dropped since.
+                        Some(_) if self.beside.is_some() => {
+                            self.prepare_tablespaces(start, point, true, on_progress)
+                                .await?;
+                        }
+                        Some(path) => fs::create_dir_all(&path).map_err(|error| {
+                            format!("could not create the tablespace directory {path}: {error}")
+                        })?,
+                    }
+                    continue;
+                }
             };
             // The WAL replayed after a restart may contain no commit.
             until = end.until.take().or(until);

@@ -25,7 +25,11 @@ impl Recovery {
             ));
             sources.push(format!("{get} --no-archive-async"));
         } else {
-            sources.push(get);
+            let rewritten = quoted(&self.rewritten_wal_dir());
+            // A failed copy must not lead on to the original segment.
+            sources.push(format!(
+                "[ ! -e {rewritten}/%f ] || exec cp {rewritten}/%f \"%p\"; {get}"
+            ));
         }
         // The last streamed segment is incomplete and has the suffix `.partial`.
         for more in self.more_wal.iter().map(|it| quoted(it)) {

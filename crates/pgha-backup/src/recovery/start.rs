@@ -21,6 +21,9 @@ const RECENT_TIMELINES: usize = 8;
 /// A former primary may finish archiving a file this long after a failover.
 const LATE_PUSH_SECONDS: i64 = 5;
 
+/// Extra free space needed for WAL during replay.
+const WAL_HEADROOM_BYTES: u64 = 1 << 30;
+
 /// The backup to restore, and the timeline history to replay from it.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreStart {
@@ -143,6 +146,11 @@ impl RestoreStart {
             history,
             warnings,
         })
+    }
+
+    /// The free space that a restore needs, in bytes.
+    pub(crate) const fn space_needed(&self) -> u64 {
+        self.backup.bytes.saturating_add(WAL_HEADROOM_BYTES)
     }
 
     /// This start and those from older backups, best first: not damaged, no corrupt pages, newest.

@@ -24,6 +24,8 @@ pub(crate) struct ResolvedTarget {
     pub(crate) must_reach: Option<Lsn>,
     /// The end time of the last transaction before the target.
     pub(crate) until: Option<Timestamp>,
+    /// The last segment that replay may read, if that is not the one with `must_reach`.
+    pub(crate) last_segment: Option<u64>,
 }
 
 impl ResolvedTarget {
@@ -36,6 +38,7 @@ impl ResolvedTarget {
             },
             stop,
             until: None,
+            last_segment: None,
         }
     }
 }
@@ -115,6 +118,7 @@ pub(crate) async fn find(
         stop,
         must_reach: last.map(|last| last.at),
         until,
+        last_segment: (!found.is_complete).then_some(found.end),
     })
 }
 

@@ -1,0 +1,188 @@
+//! Keeps the tablespaces of restored data apart from those of this host's live PostgreSQL.
+//!
+//! Replaying `CREATE TABLESPACE` would use the original path, and destroy the live files there. pgha
+//! creates such a tablespace itself, and gives PostgreSQL a copy of the segment in which the record
+//! is a no-op. A rollback can carry that copy into the archive, as the first segment of its timeline,
+//! so a restore on another host undoes the change there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use pgha_core::Lsn;
+use pgha_data::tablespaces;
+use pgha_node::postgres::free_space;
+use pgha_node::rpc::progress::ProgressFn;
+use tokio::time::Instant;
+
+use crate::REPOSITORY_TIMEOUT;
+use crate::recovery::start::RestoreStart;
+use crate::recovery::target::ResolvedTarget;
+use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery};
+use crate::repository::wal::{ArchivedWal, Wal as _};
+
+/// In the name of the directory for tablespaces, next to the restored data.
+pub(crate) const TABLESPACES: &str = ".tablespaces-";
+
+/// The locations of a data directory's tablespaces, by OID.
+fn locations(data_dir: &Path) -> BTreeMap<u32, PathBuf> {
+    let links = fs::read_dir(data_dir.join("pg_tblspc"));
+    let read = |link: fs::DirEntry| {
+        Some((
+            link.file_name().to_str()?.parse().ok()?,
+            fs::read_link(link.path()).ok()?,
+        ))
+    };
+    links
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(read)
+        .collect()
+}
+
+impl Recovery {
+    /// The directory with the segments that replace those of the repository.
+    pub(super) fn rewritten_wal_dir(&self) -> PathBuf {
+        self.tool.directory.join("rewritten")
+    }
+
+    /// Creates a location for each tablespace of the backup.
+    pub(super) async fn create_locations(
+        &self,
+        start: &RestoreStart,
+    ) -> Result<BTreeMap<u32, PathBuf>, String> {
+        if self.beside.is_none() {
+            return Ok(BTreeMap::new());
+        }
+        let in_backup = self
+            .tool
+            .tablespaces(&start.backup.label, REPOSITORY_TIMEOUT)
+            .await?;
+        let create = |oid| Ok((oid, self.create_location(start, oid)?));
+        in_backup.into_keys().map(create).collect()
+    }
+
+    /// Data that may replace the member's goes to the tablespace's own disk, if all of it would fit.
+    fn create_location(&self, start: &RestoreStart, oid: u32) -> Result<PathBuf, String> {
+        let name = |number: u32| {
+            let mut name = self.data_dir.clone().into_os_string();
+            name.push(format!("{TABLESPACES}{number}"));
+            PathBuf::from(name).join(oid.to_string())
+        };
+        // An earlier one may be in use, if its data replaced a member's.
+        let elsewhere = (1..)
+            .map(name)
+            .find(|it| !it.exists())
+            .unwrap_or_else(|| name(0));
+        let live = self
+            .beside
+            .as_deref()
+            .filter(|_| self.purpose == Purpose::Preview);
+        let Some(live) = live.and_then(|it| locations(it).remove(&oid)) else {
+            return Ok(elsewhere);
+        };
+        let created =
+            match free_space(tablespaces::original_location(&live)) >= Some(start.space_needed()) {
+                true => tablespaces::create_for_clone(&live),
+                false => tablespaces::create_elsewhere(&live, &elsewhere),
+            };
+        created.map_err(|error| error.to_string())
+    }
+
+    /// Removes the tablespaces that this recovery has created.
+    pub(super) fn remove_tablespaces(&self) -> Result<(), String> {
+        let is_own = |it: &&Path| it.display().to_string().contains(TABLESPACES);
+        for location in locations(&self.data_dir).values().filter(|it| it.exists()) {
+            if let Some(parent) = location.parent().filter(is_own) {
+                fs::remove_dir_all(location)
+                    .map_err(|error| format!("could not remove {}: {error}", location.display()))?;
+                let _ = fs::remove_dir(parent);
+            }
+        }
+        match self.purpose {
+            Purpose::Preview => {
+                tablespaces::remove(&self.data_dir).map_err(|error| error.to_string())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Prepares the tablespaces that replay creates. Reading all WAL twice is slow, so that happens
+    /// only if this host has a tablespace that the backup lacks, or with `reads_all`.
+    pub(super) async fn prepare_tablespaces(
+        &self,
+        start: &RestoreStart,
+        point: &ResolvedTarget,
+        reads_all: bool,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(), String> {
+        let mut wal = self.open_wal(start, on_progress).await?;
+        let (bytes, backup) = (wal.segment_bytes, &start.backup);
+        let Some(live) = self.beside.as_deref().map(locations) else {
+            let forks = start.history.forks().filter(|it| *it > backup.start);
+            for number in forks.map(|it| it.0 / bytes).collect::<BTreeSet<_>>() {
+                self.rewrite(&mut wal, start, number - 1..=number, on_progress)
+                    .await?;
+            }
+            return Ok(());
+        };
+        let (restored, reached) = (
+            locations(&self.data_dir),
+            point.must_reach.unwrap_or(backup.end),
+        );
+        let last = match reads_all || live.keys().any(|oid| !restored.contains_key(oid)) {
+            true => point.last_segment.unwrap_or(reached.0 / bytes) + 1,
+            // One may have been created during the backup.
+            false if !restored.is_empty() => backup.end.0 / bytes,
+            false => return Ok(()),
+        };
+        let created = self
+            .rewrite(&mut wal, start, backup.start.0 / bytes..=last, on_progress)
+            .await?;
+        for (at, oid) in created {
+            if at <= reached && !restored.contains_key(&oid) {
+                let (major, location) = (
+                    self.installation.version.major,
+                    self.create_location(start, oid)?,
+                );
+                tablespaces::link(&self.data_dir, major, oid, &location)
+                    .map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns where these segments create which tablespace.
+    async fn rewrite(
+        &self,
+        wal: &mut ArchivedWal,
+        start: &RestoreStart,
+        segments: RangeInclusive<u64>,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<Vec<(Lsn, u32)>, String> {
+        let (directory, bytes) = (self.rewritten_wal_dir(), wal.segment_bytes);
+        let failed = |error| format!("could not write in {}: {error}", directory.display());
+        fs::create_dir_all(&directory).map_err(failed)?;
+        let copy_of = |number| directory.join(start.history.segment_name(number, bytes));
+        let (first, mut found, mut last_progress) = (*segments.start(), Vec::new(), Instant::now());
+        // Backward, because a record may end in the next segment.
+        for number in (first..=segments.end() + 1).rev() {
+            if last_progress.elapsed() > PROGRESS_INTERVAL {
+                last_progress = Instant::now();
+                on_progress(format!(
+                    "searching for new tablespaces: {} WAL files left",
+                    number - first + 1
+                ));
+            }
+            if wal.read_segment(number).await?.is_some() {
+                let rewritten =
+                    wal.open
+                        .rewrite_tablespace_creations(number, self.beside.is_none(), copy_of);
+                found.extend(rewritten.map_err(failed)?);
+            }
+        }
+        Ok(found)
+    }
+}
