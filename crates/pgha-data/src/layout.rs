@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::files::{FileError, names_in};
+
 use nix::unistd::{Uid, User};
 
 /// The paths of one member's PostgreSQL.
@@ -74,4 +76,18 @@ pub fn effective_user_name() -> Option<String> {
         .ok()
         .flatten()
         .map(|user| user.name)
+}
+
+/// The paths at which other copies of a data directory can be. They may link to the same directories.
+pub(crate) fn neighbors(data_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let Some(parent) = data_dir.parent().filter(|parent| parent.exists()) else {
+        return Ok(Vec::new());
+    };
+    let beside = names_in(parent)?.into_iter().map(|name| parent.join(name));
+    // A directory that was moved aside may be inside the data directory.
+    let enclosing = parent.parent().map(Path::to_owned);
+    Ok(beside
+        .filter(|path| path != data_dir)
+        .chain(enclosing)
+        .collect())
 }

@@ -74,9 +74,6 @@ pub fn discard_overwritten(layout: &Layout, major: u32) -> Result<bool, FileErro
     if base.exists() {
         fs::remove_dir_all(&base).at("remove", &base)?;
     }
-    // A clone would reuse an empty WAL directory, and share it with this data.
-    let status = wal.join("archive_status");
-    fs::create_dir_all(&status).at("create", &status)?;
     for path in names_in(&wal)?.into_iter().map(|name| wal.join(name)) {
         if path.is_file() {
             fs::remove_file(&path).at("remove", &path)?;

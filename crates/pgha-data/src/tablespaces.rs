@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::files::{At, FileError, names_in, sync_parent};
+use crate::layout::neighbors;
 
 /// The prefix of the directories that clones create.
 const CLONE_DIR_PREFIX: &str = "pgha-copy-";
@@ -172,21 +173,6 @@ fn make_in(home: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-fn sibling_links(data_dir: &Path) -> Result<BTreeSet<PathBuf>, FileError> {
-    let Some(parent) = data_dir.parent().filter(|parent| parent.exists()) else {
-        return Ok(BTreeSet::new());
-    };
-    // A directory that was moved aside may be inside the data directory.
-    let mut found = parent.parent().map(links).unwrap_or_default();
-    let beside = names_in(parent)?.into_iter().map(|name| parent.join(name));
-    found.extend(
-        beside
-            .filter(|path| path != data_dir)
-            .flat_map(|path| links(&path)),
-    );
-    Ok(found)
-}
-
 /// The targets of the tablespace links; empty if this is not a data directory.
 fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(data_dir.join("pg_tblspc"))
@@ -218,7 +204,10 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     if own.is_empty() {
         return Ok(());
     }
-    let others = sibling_links(data_dir)?;
+    let others = neighbors(data_dir)?
+        .iter()
+        .flat_map(|it| links(it))
+        .collect();
     for location in own.difference(&others).filter(|location| location.exists()) {
         if !is_clone_location(location) {
             tracing::warn!(

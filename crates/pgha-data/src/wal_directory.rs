@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use crate::files::{At, FileError, names_in, sync_directory, sync_parent};
-use crate::layout::is_mount_point;
+use crate::layout::{is_mount_point, neighbors};
 
 /// The prefix of the directories that clones create next to or inside the old WAL directory.
 const CLONE_DIR_PREFIX: &str = "pgha-wal-";
@@ -15,10 +15,13 @@ const CLONE_DIR_PREFIX: &str = "pgha-wal-";
 /// Creates an empty WAL directory for a clone that replaces `data_dir`. Returns `None` if the WAL
 /// is inside the data directory.
 pub fn create_for_clone(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    let Ok(target) = fs::read_link(data_dir.join("pg_wal")) else {
+    let Some(target) = target_of(data_dir) else {
         return Ok(None);
     };
-    let target = data_dir.join(target);
+    // After a disk was replaced, these are missing or empty.
+    let mut linked = neighbor_targets(data_dir)?;
+    linked.push(target.clone());
+    let make_in = |directory: &Path| make_in(directory, &linked);
     let beside = target.parent().filter(|_| !is_mount_point(&target));
     // The parent directory may be on another disk, or not writable.
     match beside.map(make_in) {
@@ -52,10 +55,25 @@ pub fn relocate(restored: &Path, like: &Path) -> Result<(), FileError> {
     sync_directory(restored)
 }
 
-fn make_in(directory: &Path) -> Result<PathBuf, FileError> {
+fn target_of(data_dir: &Path) -> Option<PathBuf> {
+    Some(data_dir.join(fs::read_link(data_dir.join("pg_wal")).ok()?))
+}
+
+fn neighbor_targets(data_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+    Ok(neighbors(data_dir)?
+        .iter()
+        .filter_map(|it| target_of(it))
+        .collect())
+}
+
+fn make_in(directory: &Path, linked: &[PathBuf]) -> Result<PathBuf, FileError> {
     let mut number = 1;
     loop {
         let made = directory.join(format!("{CLONE_DIR_PREFIX}{number}"));
+        if linked.contains(&made) {
+            number += 1;
+            continue;
+        }
         match fs::create_dir(&made) {
             // An earlier clone may have stopped before it used its directory.
             Err(_) if is_empty(&made) => return Ok(made),
@@ -69,12 +87,19 @@ fn is_empty(directory: &Path) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-/// Removes a data directory's external WAL, before the directory itself is removed.
+/// Removes a data directory's external WAL, before the directory itself is removed. WAL to which
+/// another data directory links stays.
 pub fn remove(data_dir: &Path) -> Result<(), FileError> {
-    let Ok(target) = fs::read_link(data_dir.join("pg_wal")) else {
+    let Some(target) = target_of(data_dir) else {
         return Ok(());
     };
-    let target = data_dir.join(target);
+    let real = |path: &PathBuf| path.canonicalize().ok();
+    if neighbor_targets(data_dir)?
+        .iter()
+        .any(|it| real(it) == real(&target))
+    {
+        return Ok(());
+    }
     let entries = match fs::read_dir(&target) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.at("list", &target)?,
@@ -122,6 +147,25 @@ mod tests {
         remove(&data_dir).unwrap();
     }
 
+    #[test]
+    fn old_data_neither_shares_nor_removes_the_live_wal() {
+        let disk = tempfile::tempdir().unwrap();
+        let [live, aside, wal] =
+            ["data", "data.aside-1", "wal/pgha-wal-1"].map(|it| disk.path().join(it));
+        fs::create_dir_all(&wal).unwrap();
+        for data_dir in [&live, &aside] {
+            fs::create_dir(data_dir).unwrap();
+            symlink(&wal, data_dir.join("pg_wal")).unwrap();
+        }
+        assert_eq!(
+            create_for_clone(&live).unwrap(),
+            Some(wal.with_file_name("pgha-wal-2"))
+        );
+        fs::write(wal.join("segment"), "x").unwrap();
+        remove(&aside).unwrap();
+        assert!(wal.join("segment").exists());
+    }
+
     /// This happens if the disk for the WAL is mounted there.
     #[test]
     fn nested_clone_wal_directory_survives_removal_of_old_one() {
@@ -132,7 +176,7 @@ mod tests {
         fs::create_dir(&wal).unwrap();
         fs::write(wal.join("000000010000000000000001"), "x").unwrap();
         symlink(&wal, data_dir.join("pg_wal")).unwrap();
-        let new = make_in(&wal).unwrap();
+        let new = make_in(&wal, &[]).unwrap();
         remove(&data_dir).unwrap();
         let left: Vec<_> = fs::read_dir(&wal).unwrap().flatten().collect();
         assert_eq!(left.len(), 1);
