@@ -12,6 +12,10 @@ use crate::files::{At, FileError, names_in, sibling, sync_parent};
 use crate::swap::remove_tree;
 
 const SUFFIX: &str = "twin";
+/// The first word after that suffix, for all scratch directories. Any others are the operator's.
+const SCRATCH: [&str; 8] = [
+    "aside", "copy", "new", "one", "other", "staging", "stand", "work",
+];
 
 /// Data directory entries created by PostgreSQL or a base backup, in addition to those that begin
 /// with `pg_` and do not end in `.conf`.
@@ -49,7 +53,15 @@ pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
     };
     let prefix = format!("{}.", name.display());
     let names = names_in(parent).unwrap_or_default().into_iter();
-    let own = names.filter(|found| found == name || found.to_string_lossy().starts_with(&prefix));
+    let is_scratch =
+        |rest: &str| SCRATCH.contains(&rest.split(['.', '-']).next().unwrap_or_default());
+    let own = names.filter(|found| {
+        found == name
+            || found
+                .to_string_lossy()
+                .strip_prefix(&prefix)
+                .is_some_and(is_scratch)
+    });
     own.map(|found| parent.join(found)).collect()
 }
 
@@ -169,4 +181,20 @@ fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
     fs::File::open(to)
         .and_then(|file| file.sync_all())
         .at("flush", to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operators_copy_is_no_scratch_directory() {
+        let disk = tempfile::tempdir().unwrap();
+        let data_dir = disk.path().join("postgres");
+        let own = ["copy.staging", "stand-in"].map(|it| scratch(&data_dir, it));
+        for path in own.iter().chain([&scratch(&data_dir, "bak")]) {
+            fs::create_dir(path).unwrap();
+        }
+        assert_eq!(directories(&data_dir), own);
+    }
 }

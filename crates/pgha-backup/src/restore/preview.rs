@@ -13,6 +13,7 @@ use pgha_core::lineage::Lineage;
 use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
 use pgha_core::report::Restored;
 use pgha_core::{ForkId, Lsn, TimelineId};
+use pgha_data::files::remove_durably;
 use pgha_data::restored::is_installed;
 use pgha_data::{ControlData, is_mount_point, restored_dir, truncate_wal_at, write_atomically};
 use pgha_node::context::Node;
@@ -31,6 +32,8 @@ use crate::requests::archive_all;
 use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now, tasks};
 
 const FILE: &str = "restored.json";
+/// Exists while the restored data is incomplete or being removed.
+const UNFINISHED: &str = "restored.unfinished";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a restore, persisted across sidecar restarts.
@@ -62,6 +65,7 @@ impl RestoreRecord {
         let text = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         let path = backups.config.directory.join(FILE);
         write_atomically(&path, &text).map_err(|error| error.to_string())?;
+        remove_durably(&path.with_file_name(UNFINISHED)).map_err(|error| error.to_string())?;
         backups.set_restored(Some(self.restored()));
         Ok(())
     }
@@ -76,6 +80,14 @@ pub(crate) fn load_record(directory: &Path) -> Option<RestoreRecord> {
 pub(crate) fn clear_record(backups: &Backups) {
     let _ = fs::remove_file(backups.config.directory.join(FILE));
     backups.set_restored(None);
+}
+
+/// Gives up the restored data, which [`tidy`] removes unless a new record follows.
+fn abandon(backups: &Backups) -> Result<(), String> {
+    let marker = backups.config.directory.join(UNFINISHED);
+    write_atomically(&marker, b"").map_err(|error| error.to_string())?;
+    clear_record(backups);
+    Ok(())
 }
 
 impl Backups {
@@ -180,7 +192,7 @@ async fn stage(
     // An earlier restore stays if the target is wrong.
     if resolved.is_ok() || recovery.copied.lock().is_some() {
         backups.preview.lock().await.take();
-        clear_record(backups);
+        abandon(backups)?;
     }
     let resolved = resolved?;
     let preview = async {
@@ -294,13 +306,15 @@ pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
             && !is_installed(data_dir)
             && !is_staged()
     };
+    let unfinished = backups.config.directory.join(UNFINISHED);
     match record {
         Some(record) if !record.is_placed && is_gone() => clear_record(backups),
-        None if is_staged() => {
+        None if unfinished.exists() => {
             let recovery = recovery(server, backups);
             tasks::spawn(async move {
-                if let Err(why) = recovery.remove().await {
-                    tracing::debug!(why, "could not remove an unfinished restore");
+                match recovery.remove().await {
+                    Ok(()) => drop(fs::remove_file(unfinished)),
+                    Err(why) => tracing::debug!(why, "could not remove an unfinished restore"),
                 }
                 drop(alone);
             });
@@ -323,9 +337,8 @@ pub(crate) async fn cancel_restore(
     if let Some(former) = &restore_record.former {
         compat::put_back(node, former)?;
     }
-    clear_record(backups);
+    abandon(backups)?;
     recovery(server, backups).remove().await?;
-
     Ok(format!("restore cancelled: {name} has its original data"))
 }
 
