@@ -152,14 +152,49 @@ fn conninfo(args: &ReceiveArgs) -> anyhow::Result<String> {
     Ok(conninfo.to_string())
 }
 
-/// Removes old WAL segments. History files stay: they are small, and all later WAL needs them.
+/// Removes old WAL segments. Their age counts from the newest one, so nothing is removed once the
+/// cluster is lost. History files stay: they are small, and all later WAL needs them.
 fn remove_old_segments(directory: &Path, days: u32) {
-    let oldest = SystemTime::now() - DAY * days;
-    for file in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let is_segment = file.file_name().len() == 24;
-        let changed = file.metadata().and_then(|data| data.modified());
-        if is_segment && changed.is_ok_and(|changed| changed < oldest) {
-            let _ = fs::remove_file(file.path());
+    let written = |file: fs::DirEntry| {
+        let name = file.file_name().into_string().ok()?;
+        let is_segment = name.len() == 24 && name.bytes().all(|it| it.is_ascii_hexdigit());
+        Some((file.metadata().ok()?.modified().ok()?, file.path())).filter(|_| is_segment)
+    };
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
+    let segments: Vec<_> = files.filter_map(written).collect();
+    let newest = segments
+        .iter()
+        .map(|(at, _)| *at)
+        .max()
+        .min(Some(SystemTime::now()));
+    for (_, path) in segments
+        .iter()
+        .filter(|(at, _)| Some(*at + DAY * days) < newest)
+    {
+        let _ = fs::remove_file(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_days_of_a_lost_cluster_are_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = [
+            ("000000010000000000000001", 40, false),
+            ("000000010000000000000002", 35, true),
+            ("000000010000000000000003", 30, true),
+            ("docker-compose.prod.yaml", 90, true),
+        ];
+        for (name, days, _) in files {
+            let file = fs::File::create(directory.path().join(name)).unwrap();
+            file.set_modified(SystemTime::now() - DAY * days).unwrap();
+        }
+        remove_old_segments(directory.path(), 7);
+        for (name, _, is_kept) in files {
+            assert_eq!(directory.path().join(name).exists(), is_kept, "{name}");
         }
     }
 }
