@@ -12,6 +12,8 @@ use crate::files::{At as _, FileError, sibling, write_atomically};
 
 /// The include file's name, inside the data directory.
 pub const INCLUDE_FILE: &str = "pgha.conf";
+/// The file in the data directory with lines for `pg_ident.conf`.
+pub const IDENT_FILE: &str = "pgha.ident";
 const INCLUDE_LINE: &str = "include 'pgha.conf'";
 /// The suffix for the originals of files that pgha had to replace.
 pub const BACKUP_SUFFIX: &str = "before-pgha";
@@ -59,15 +61,20 @@ pub(super) fn ensure_include_last(data_dir: &Path) -> Result<bool, FileError> {
 /// Saves a copy of the file without the include, for a rollback to plain PostgreSQL. An adopted
 /// server already has one.
 fn save_plain_copy(path: &Path, text: &[u8]) -> Result<(), FileError> {
-    if text.starts_with(GENERATED_HEADER.as_bytes()) {
-        return Ok(());
-    }
+    // Configuration management may have removed the header from `postgresql.conf`.
+    let ident = fs::read(path.with_file_name(IDENT_FILE)).unwrap_or_default();
+    let is_adopted = [text, &ident]
+        .iter()
+        .any(|it| it.starts_with(GENERATED_HEADER.as_bytes()));
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     let plain: Vec<u8> = lines
         .filter(|line| !is_include(line))
         .flatten()
         .copied()
         .collect();
+    if is_adopted || plain.is_empty() {
+        return Ok(());
+    }
     let before = sibling(path, BACKUP_SUFFIX);
     match fs::read(&before) {
         Ok(known) if known == plain => Ok(()),
@@ -175,6 +182,12 @@ mod tests {
         fs::write(&path, format!("{GENERATED_HEADER}\n")).unwrap();
         ensure_include_last(dir.path()).unwrap();
         assert_eq!(plain(), "port = 2\n", "the file of a server that moved in");
+        fs::remove_file(&path).unwrap();
+        ensure_include_last(dir.path()).unwrap();
+        fs::write(dir.path().join(IDENT_FILE), GENERATED_HEADER).unwrap();
+        fs::write(&path, "port = 3\n").unwrap();
+        ensure_include_last(dir.path()).unwrap();
+        assert_eq!(plain(), "port = 2\n");
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER};
 use crate::files::{FileError, read_if_present, sibling};
 
 pub use crate::config::conf::{ConfEntry, read_conf};
+pub use crate::config::include::IDENT_FILE;
 pub use crate::config::server_rules::{
     TranslatedRules, ident_to_password, rules_behind_proxy, rules_by_address,
 };
@@ -30,8 +31,6 @@ pub use stored::{StoredSlot, stored_slots, stored_superusers};
 /// The file in the data directory with lines for `pg_hba.conf`, which follow those of
 /// `postgres.hba`.
 pub const HBA_FILE: &str = "pgha.hba";
-/// The file in the data directory with lines for `pg_ident.conf`.
-pub const IDENT_FILE: &str = "pgha.ident";
 /// Where Debian keeps the configuration of its clusters: `15/main/postgresql.conf`.
 const DEBIAN_CONFIG_DIR: &str = "/etc/postgresql";
 
