@@ -3,7 +3,8 @@
 use pgha_core::report::Finding;
 use pgha_core::{ClusterState, Level};
 use pgha_data::config::{CheckError, Trial, UserParameters};
-use pgha_data::{ADOPTED_FILE, before_pgha_dir, check_replaceable};
+use pgha_data::swap::mount_point::nonempty_swap_dir;
+use pgha_data::{ADOPTED_FILE, check_replaceable};
 use pgha_node::context::Context;
 use pgha_node::postgres::{LocalPostgres, check_clone_source, check_clone_space};
 use pgha_proto::v1::maintain_request::What;
@@ -72,7 +73,7 @@ async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Optio
 
 fn in_place_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<String> {
     let data_dir = &server.layout.data_dir;
-    let kept = [data_dir.join(ADOPTED_FILE), before_pgha_dir(data_dir)];
+    let adopted = Some(data_dir.join(ADOPTED_FILE)).filter(|it| it.exists());
     let why = if server.config.backup.is_none() {
         "it has no backup repository: set backup.repository, or omit --in-place".to_owned()
     } else if state.source.is_some() {
@@ -83,11 +84,9 @@ fn in_place_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<Str
     } else if state.level < Level::V0_5 {
         "not all members support this: upgrade every member first".to_owned()
     } else {
-        let path = kept
-            .iter()
-            .find(|it| it.starts_with(data_dir) && it.exists())?;
+        let path = adopted.or_else(|| nonempty_swap_dir(data_dir))?;
         format!(
-            "that would destroy data from before pgha: remove {} to allow it",
+            "that would destroy earlier data that is kept there: remove {} to allow it",
             path.display()
         )
     };
