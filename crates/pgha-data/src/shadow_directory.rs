@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
 use crate::files::{At, FileError, names_in, sibling, sync_parent};
-use crate::swap::remove_tree;
+use crate::swap::{next_aside_path, remove_tree};
 
 const SUFFIX: &str = "twin";
 /// The first word after that suffix, for all scratch directories. Any others are the operator's.
@@ -76,6 +76,14 @@ pub fn move_into_place(finished: &Path, data_dir: &Path) -> Result<(), FileError
     let directory = directory(data_dir);
     fs::rename(finished, &directory).at("rename shadow directory to", &directory)?;
     sync_parent(&directory)
+}
+
+/// Renames the shadow instance's data directory to that of old data, and returns the new path.
+pub fn set_aside(data_dir: &Path) -> Result<PathBuf, FileError> {
+    let directory = directory(data_dir);
+    let aside = next_aside_path(data_dir, &directory)?;
+    fs::rename(&directory, &aside).at("move aside", &directory)?;
+    sync_parent(&aside).map(|()| aside)
 }
 
 /// Atomically swaps the data directory with the shadow instance's, so a crash leaves both intact.

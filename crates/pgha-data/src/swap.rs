@@ -146,7 +146,7 @@ fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
 }
 
 /// Returns an unused path to which the data in `former` can be moved.
-fn next_aside_path(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
+pub(crate) fn next_aside_path(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
     if former.join(ADOPTED_FILE).exists() {
         let mut names =
             (1_u32..).map(|number| auxiliary_dir(data_dir, &format!("before-pgha-{number}")));

@@ -65,6 +65,9 @@ impl Cleanup {
         state: &ClusterState,
         on_progress: &(dyn Fn(String) + Sync),
     ) -> anyhow::Result<bool> {
+        if let Some(lost) = &state.lost_rollback {
+            work_dir.set_aside(lost.major).await?;
+        }
         // Free disk space first: a primary with a full disk could not do the writes below.
         work_dir.clear().await?;
         let ending = state.upgrade.as_ref();

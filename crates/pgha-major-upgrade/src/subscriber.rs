@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::major_upgrade::{FormerData, RowCheck, ShadowState};
-use pgha_data::Installation;
+use pgha_data::{ControlData, Installation, shadow_directory};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::session::logical::{Database, is_own_slot};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
@@ -319,8 +319,12 @@ impl<'a> Subscriber<'a> {
         primary: &Session,
     ) -> anyhow::Result<Shadow> {
         let major = self.worker.upgrade.other;
-        if self.worker.work_dir.identifier(&self.binaries) != Some(former.system_identifier) {
-            let directory = self.worker.work_dir.directory();
+        let directory = self.worker.work_dir.directory();
+        // A control file that cannot be read now is no proof, so that is tried again.
+        let is_there = shadow_directory::major_version(&directory) == Some(major)
+            && ControlData::read(&self.binaries, &directory)?.system_identifier
+                == former.system_identifier;
+        if !is_there {
             return Err(Fatal(format!(
                 "the PostgreSQL {major} data is no longer in {}",
                 directory.display()

@@ -138,6 +138,16 @@ impl<'a> WorkDir<'a> {
             .map(|control| control.system_identifier)
     }
 
+    /// Keeps the shadow instance of this version like the old data of a re-clone.
+    pub(crate) async fn set_aside(&self, major: u32) -> anyhow::Result<()> {
+        if blocking_io(|| shadow_directory::major_version(&self.directory())) == Some(major) {
+            kill_processes(self.data_dir()).await?;
+            let path = blocking_io(|| shadow_directory::set_aside(self.data_dir()))?;
+            tracing::warn!(path = %path.display(), "rollback is no longer possible: moved the PostgreSQL {major} data aside");
+        }
+        Ok(())
+    }
+
     /// Deletes the shadow instance and all scratch directories.
     pub(crate) async fn clear(&self) -> anyhow::Result<()> {
         self.clear_except(None).await
