@@ -129,7 +129,7 @@ async fn run(
         clear_rewound(&layout.run_dir)?;
         marker.finish()?;
     } else {
-        install_clone(layout, marker)?;
+        install_clone(layout, marker, job.replaces_unproven)?;
     }
     outcome
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::synchronous::is_waiting_for_standbys;
 use super::{Decision, Input, JobKind};
-use crate::report::{MemberReport, MemberState};
+use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
-use crate::{Level, Lsn, MemberName, StartKind};
+use crate::{Level, Lsn, MemberName, Reason, StartKind};
 
 /// How long a member keeps a new turn while it stops PostgreSQL, and then re-inspects its data or
 /// starts again.
@@ -89,6 +89,33 @@ pub(super) fn request_turn(
     false
 }
 
+/// This many clones in a row may fail to stream before the next one waits.
+const UNPROVEN_MAX: u32 = 3;
+const UNPROVEN_DELAY: Duration = Duration::from_secs(60);
+
+/// Returns true, and says why, while another clone would most likely end like the last ones. The
+/// delay grows fourfold each time.
+pub(super) fn wait_after_unproven_clones(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let local = input.local;
+    let unproven = local
+        .unproven_clones
+        .filter(|(count, _)| *count >= UNPROVEN_MAX);
+    let Some((count, began)) = unproven.filter(|_| !local.requests.has_manual_reinit()) else {
+        return false;
+    };
+    let until = began + UNPROVEN_DELAY * 4_u32.saturating_pow(count - UNPROVEN_MAX);
+    if input.now >= until {
+        return false;
+    }
+    decision.wake(input.now, until);
+    decision.set_state(Role::None, MemberState::Failed, Reason::JobFailed);
+    decision.why.detail = Some(format!(
+        "{count} clones in a row have not streamed, so the next one waits: check PostgreSQL's log, \
+         then run `pgha-ctl reinit`"
+    ));
+    true
+}
+
 /// A clone needs the WAL since its source's replay position, which the upstream may not have kept.
 const REPLAY_LAG_MAX: u64 = 64 << 20;
 
@@ -96,7 +123,7 @@ const REPLAY_LAG_MAX: u64 = 64 << 20;
 /// that failed or never streamed, no replica is tried again.
 pub(super) fn is_clone_source(input: &Input<'_>, report: &MemberReport, end: Option<Lsn>) -> bool {
     let failure = input.local.failed.as_ref();
-    let has_failed = input.local.is_clone_unproven
+    let has_failed = input.local.unproven_clones.is_some()
         || failure.is_some_and(|it| matches!(it.kind, JobKind::Clone { .. }));
     let member = input.state.members.get(&report.name);
     let lag = report

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::clones::is_clone_source;
+use super::clones::{is_clone_source, wait_after_unproven_clones};
 use super::divergence::wait_for_operator;
 use super::follow::{is_cycle, is_end_inspected, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
@@ -348,7 +348,8 @@ fn clone_data(input: &Input<'_>, source: &Source, why: Reason, decision: &mut De
         from,
         epoch: input.state.epoch,
     };
-    if !wait_for_job_backoff(input, &kind, decision) {
+    if !wait_for_job_backoff(input, &kind, decision) && !wait_after_unproven_clones(input, decision)
+    {
         begin_job(input, kind, decision);
     }
 }

@@ -27,7 +27,8 @@ pub struct CloneOptions {
     pub password: Secret,
     /// Maximum transfer rate in bytes per second.
     pub max_rate: Option<u64>,
-
+    /// The data that is replaced is itself a clone that never streamed.
+    pub replaces_unproven: bool,
     /// Put the clone's WAL on the same disk as the WAL of this data directory, rather than that of
     /// the directory being replaced.
     pub wal_location_of: Option<PathBuf>,
@@ -54,7 +55,7 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
             marker.abandon()?;
             return Err(error);
         }
-        let aside = blocking_io(|| install_clone(&layout, marker))?;
+        let aside = blocking_io(|| install_clone(&layout, marker, options.replaces_unproven))?;
         Ok(JobOutcome::Cloned { aside })
     })
 }
@@ -74,11 +75,12 @@ pub async fn finish_interrupted_clone(layout: &Layout) -> Result<bool, JobError>
 pub fn install_clone(
     layout: &Layout,
     mut marker: MarkerGuard,
+    replaces_unproven: bool,
 ) -> Result<Option<PathBuf>, JobError> {
     marker.mark_staged()?;
     let mut aside = swap_in(&layout.data_dir)?;
     // It must not displace an earlier directory that is worth keeping.
-    let overwritten = aside.take_if(|_| marker.is_in_place());
+    let overwritten = aside.take_if(|_| marker.is_in_place() || replaces_unproven);
     if let Some(aside) = &aside {
         tracing::info!(path = %aside.display(), "moved the previous data directory aside");
     }

@@ -1,7 +1,7 @@
 //! Replaces the data with `pg_rewind`, or else with a base backup.
 
 use super::facts::primary_report;
-use crate::decide::clones::{is_clone_source, request_turn};
+use crate::decide::clones::{is_clone_source, request_turn, wait_after_unproven_clones};
 use crate::decide::local::{JobKind, StopMode};
 use crate::decide::{Decision, Input, ReceivedReport, Tree, begin_job, stop, wait_for_job_backoff};
 use crate::report::{MemberReport, MemberState, Role};
@@ -81,7 +81,7 @@ pub(super) fn clone(
         epoch: record.epoch,
     };
     // A member whose clones fail must not keep the turn.
-    if wait_for_job_backoff(input, &kind, decision) {
+    if wait_for_job_backoff(input, &kind, decision) || wait_after_unproven_clones(input, decision) {
         return;
     }
     if request_turn(input, primary, decision) {

@@ -208,6 +208,11 @@ impl Local {
         record.is_some_and(|it| it.in_place && it.outcome.is_none())
     }
 
+    /// Whether the data has nothing of its own, so that it must not displace older data that is kept.
+    pub fn is_disposable(&self, state: &ClusterState) -> bool {
+        self.unproven_clones.is_some() && self.diverged_wal(state).is_empty()
+    }
+
     /// See [`DataCluster::is_restored`].
     pub fn has_restored_data(&self) -> bool {
         matches!(&self.data, Data::Cluster(data) if data.is_restored)
@@ -263,7 +268,7 @@ impl Local {
 
     /// Records the result of the running job.
     pub fn finish_job(&mut self, done: JobDone) {
-        self.job = None;
+        let began = self.job.take().map(|job| job.since).unwrap_or_default();
         self.failed = None;
         match done {
             JobDone::Initialized => self.settled = None,
@@ -295,6 +300,7 @@ impl Local {
                     data.is_restored = false;
                 }
                 self.promoted = Some((opened, at));
+                self.unproven_clones = None;
                 self.settled = None;
             }
             JobDone::Replaced {
@@ -305,7 +311,8 @@ impl Local {
                 let counted = lost.map(|(epoch, _)| epoch).zip(commits);
                 self.lost_commits = counted.or(self.lost_commits);
                 self.rewound = rewound;
-                self.is_clone_unproven = rewound.is_none();
+                let before = self.unproven_clones.map_or(0, |(count, _)| count);
+                self.unproven_clones = rewound.is_none().then_some((before + 1, began));
                 self.receivers = Receivers::default();
                 self.settled = None;
                 self.start_failures.count = 0;
@@ -315,7 +322,7 @@ impl Local {
                 self.lost = lost.or(self.lost);
             }
             JobDone::Exchanged(wanted) => {
-                self.swapped_for = wanted;
+                (self.swapped_for, self.unproven_clones) = (wanted, None);
                 // These are about the former data.
                 (self.settled, self.lost_wal_end, self.rewound) = (None, None, None);
                 self.start_failures.count = 0;

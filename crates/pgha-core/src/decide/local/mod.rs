@@ -127,8 +127,9 @@ pub struct Local {
     pub rewound: Option<Epoch>,
     /// When a probe last found replay waiting for `apply_delay`.
     pub delayed_at: Option<Mono>,
-    /// The data is a clone that has not streamed yet.
-    pub is_clone_unproven: bool,
+    /// If the data is a clone that has not streamed yet: how many in a row have not, and when the
+    /// last one began.
+    pub unproven_clones: Option<(u32, Mono)>,
     /// The lease that this process collects or holds.
     pub lease: LeaseView,
     /// The highest epoch that this member has on disk.

@@ -77,7 +77,7 @@ impl Local {
             .probe
             .as_ref()
             .is_some_and(|before| before.streaming && before.receiver == probe.receiver);
-        self.is_clone_unproven &= !(streams && has_lasted);
+        self.unproven_clones.take_if(|_| streams && has_lasted);
     }
 }
 

@@ -370,3 +370,30 @@ fn a_replica_that_catches_up_after_its_start_reports_no_lag() {
     };
     assert!(!catches_up(&mut scene, Some(7)));
 }
+
+#[test]
+fn clones_that_never_stream_are_not_repeated_at_once() {
+    let mut scene = Scene::new();
+    scene.receive(serving_primary());
+    scene.local.tree = Tree::Empty;
+    let mut clones = 0;
+    loop {
+        scene.local.set_data(Data::Cluster(cluster()));
+        scene.local.start_failures.count = 3;
+        let Some(job) = begun_jobs(&scene.decide()).pop() else {
+            break;
+        };
+        assert_eq!(scene.local.is_disposable(&scene.state), clones > 0);
+        clones += 1;
+        assert!(clones <= 3);
+        scene.local.begin_job(job, NOW);
+        scene.local.finish_job(JobDone::Replaced {
+            lost: None,
+            commits: None,
+            rewound: None,
+        });
+    }
+    assert_eq!((clones, scene.decide().why.state), (3, MemberState::Failed));
+    scene.local.unproven_clones = Some((3, NOW - Duration::from_secs(60)));
+    assert_eq!(begun_jobs(&scene.decide()).len(), 1);
+}

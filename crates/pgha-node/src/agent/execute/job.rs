@@ -64,6 +64,7 @@ impl Agent {
                 _ => false,
             },
             in_place: self.local.reinits_in_place(&self.state.borrow().state),
+            replaces_unproven: self.local.is_disposable(&self.state.borrow().state),
             catch_up: (self.catch_up.clone())
                 .filter(|_| self.local.lacks_only_wal(&self.state.borrow().state)),
             progress: Box::new(move |text| drop(progress.send(Event::Progress(text)))),

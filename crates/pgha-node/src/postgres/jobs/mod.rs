@@ -67,6 +67,8 @@ pub struct JobContext {
     pub may_use_repository: bool,
     /// See [`pgha_core::decide::Local::reinits_in_place`].
     pub in_place: bool,
+    /// See [`pgha_core::decide::Local::is_disposable`].
+    pub replaces_unproven: bool,
     /// Tried before cloning if the data only lacks WAL.
     pub catch_up: Option<CatchUp>,
     /// Reports a progress message.

@@ -46,6 +46,7 @@ pub(super) async fn clone(
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
+        replaces_unproven: context.replaces_unproven,
         wal_location_of: None,
     };
     let lost = lost_range(context, None);

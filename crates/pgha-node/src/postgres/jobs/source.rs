@@ -22,6 +22,7 @@ pub fn local_clone_options(
         job: options(server, state, &server.config.name, state.epoch)?,
         password: password(state),
         max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
+        replaces_unproven: false,
         wal_location_of: None,
     })
 }

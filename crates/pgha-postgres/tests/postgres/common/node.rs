@@ -187,6 +187,7 @@ impl Node {
 
     pub(crate) fn clone_options(&self, port: u16) -> CloneOptions {
         CloneOptions {
+            replaces_unproven: false,
             wal_location_of: None,
             job: self.job_options(port, Epoch(1)),
             password: Secret::new(PASSWORD.to_owned()),
