@@ -43,10 +43,12 @@ pub use postmaster::{IGNORED_PID, recovery_activity, replayed_segment, stale_pos
 pub use removal_watch::{wait_for_recovery_exit, wait_for_removal};
 pub use restored::{restored_dir, roll_back_restore, swap_in_restored, truncate_wal_at};
 pub use scratch_dir::ScratchDir;
-pub use segment::{WAL_PAGE_BYTES, commits_between, segment_name, wal_before, wal_between};
+pub use segment::{
+    WAL_PAGE_BYTES, commits_between, segment_name, segment_number, wal_before, wal_between,
+};
 pub use shutdown::{ShutdownProgress, terminate_wal_consumers};
 pub use signal_files::{clear_rewound, mark_rewound, prepare_primary, prepare_standby, rewound_to};
 pub use swap::{ADOPTED_FILE, before_pgha_dir, check_replaceable, staging_dir};
-pub use wal_end::{WalEndError, end_of_wal};
-pub use wal_records::{TimedRecord, WalFiles, remove_lock_records, segment_number};
+pub use wal_end::{WalEndError, end_of_wal, end_of_wal_files};
+pub use wal_records::{TimedRecord, WalFiles, remove_lock_records};
 pub use wal_tail::WalTail;

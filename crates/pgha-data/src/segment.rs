@@ -42,6 +42,15 @@ pub fn segment_name(timeline: TimelineId, position: Lsn, segment_bytes: u64) -> 
     format!("{:08X}{high:08X}{low:08X}", timeline.0)
 }
 
+/// Parses the segment number from a WAL file name.
+pub fn segment_number(name: &str, segment_bytes: u64) -> Option<u64> {
+    if name.len() != 24 {
+        return None;
+    }
+    let part = |range| u64::from_str_radix(name.get(range)?, 16).ok();
+    Some(part(8..16)? * ((1 << 32) / segment_bytes) + part(16..24)?)
+}
+
 /// Where the first missing segment begins, counted from the segment that contains `from`.
 /// `None` if the length of a segment is unknown.
 pub fn first_missing(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {

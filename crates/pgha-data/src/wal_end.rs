@@ -1,15 +1,21 @@
 //! Finds the end of WAL of a stopped PostgreSQL.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pgha_core::{Lsn, TimelineId};
+use pgha_core::lineage::Position;
+use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 
 use crate::Installation;
-use crate::files::{At as _, FileError};
-use crate::segment::{WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name, waldump};
+use crate::files::{At as _, FileError, names_in};
+use crate::segment::{
+    WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name, segment_number, waldump,
+};
+use crate::timeline::read_history;
 
 /// Each page begins with a header, the first page of a segment with a longer one
 /// (`xlog_internal.h`).
@@ -51,6 +57,40 @@ pub fn end_of_wal(
     from: Lsn,
 ) -> Result<Lsn, WalEndError> {
     end_of_wal_in(installation, &data_dir.join("pg_wal"), timeline, from)
+}
+
+/// Finds whose WAL a data directory has, and where it ends, without its control file.
+pub fn end_of_wal_files(
+    installation: &Installation,
+    data_dir: &Path,
+) -> Option<(SystemIdentifier, Position)> {
+    let wal_dir = data_dir.join("pg_wal");
+    let bytes = segment_bytes(&wal_dir)?;
+    // A recycled or preallocated segment does not have its own position in its header.
+    let read = |name: &OsString| {
+        let (name, mut header) = (name.to_str()?, [0; 32]);
+        let begin = segment_number(name, bytes)? * bytes;
+        File::open(wal_dir.join(name))
+            .ok()?
+            .read_exact_at(&mut header, 0)
+            .ok()?;
+        let number = |at: usize| header[at..].first_chunk().map(|it| u64::from_ne_bytes(*it));
+        let timeline = TimelineId(u32::from_str_radix(name.get(..8)?, 16).ok()?);
+        (number(8)? == begin).then_some((SystemIdentifier(number(24)?), timeline, Lsn(begin)))
+    };
+    let (system, timeline, begin) = names_in(&wal_dir).ok()?.iter().rev().find_map(read)?;
+    let end = end_of_wal_in(installation, &wal_dir, timeline, begin);
+    let ancestors = read_history(data_dir, timeline).unwrap_or_default();
+    let position = Position {
+        timeline,
+        end: end.unwrap_or(Lsn(begin.0 + bytes)),
+        fork_ids: BTreeMap::new(),
+        left: ancestors
+            .iter()
+            .map(|it| (it.timeline, it.switch))
+            .collect(),
+    };
+    Some((system, position))
 }
 
 /// Like [`end_of_wal`], for any directory of segments.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use pgha_core::Lsn;
 
 use crate::files::{At, FileError, names_in};
-use crate::segment::{WAL_PAGE_BYTES, segment_bytes};
+use crate::segment::{WAL_PAGE_BYTES, segment_bytes, segment_number};
 use crate::wal_end::{ALIGNMENT_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 
 const RECORD_HEADER_BYTES: usize = 24;
@@ -385,15 +385,6 @@ pub fn remove_lock_records(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), Fi
         file.write_all_at(&changed, at % bytes).at("change", &wal)?;
     }
     Ok(())
-}
-
-/// Parses the segment number from a WAL file name.
-pub fn segment_number(name: &str, segment_bytes: u64) -> Option<u64> {
-    if name.len() != 24 {
-        return None;
-    }
-    let part = |range| u64::from_str_radix(name.get(range)?, 16).ok();
-    Some(part(8..16)? * ((1 << 32) / segment_bytes) + part(16..24)?)
 }
 
 /// Returns the change of a record's CRC-32C for a change of its last bytes. This works because the

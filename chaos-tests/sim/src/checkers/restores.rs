@@ -53,15 +53,6 @@ impl Checkers {
         if !is_comparable || n.disk.marker || data.rewound.is_some() {
             return;
         }
-        // Of a replica whose data does not start, P18 promises only that it is moved aside.
-        let local = &sidecar.local;
-        if local.start_failures.count > 0
-            && local.settled.is_none()
-            && local.lost_wal_end.is_none()
-            && !data.was_primary
-        {
-            return;
-        }
         let history = world.history.records();
         let own = data
             .wal

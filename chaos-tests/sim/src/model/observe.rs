@@ -156,7 +156,14 @@ impl World {
                 is_restored: data.is_restored,
             }),
         };
+        let has_failed =
+            sidecar.local.start_failures.count > 0 && matches!(found, Data::Cluster(_));
         sidecar.local.set_data(found);
+        sidecar.local.unstarted = n.disk.data.as_ref().filter(|_| has_failed).map(|data| {
+            let mut position = data.position();
+            position.fork_ids.clear();
+            (data.system_identifier, position)
+        });
         if let Some((timeline, end)) = end {
             sidecar.local.record_wal_end(timeline, end);
         }

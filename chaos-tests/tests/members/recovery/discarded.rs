@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use pgha_harness::member::Component;
 use pgha_harness::process::run_ok;
-use pgha_harness::{Cluster, plain};
+use pgha_harness::{Cluster, plain, wait};
 use serde_json::Value;
 
 use super::{COUNT, boot, ctl, options, power_off, restore_from, until_finding, with_backup};
@@ -107,5 +107,45 @@ async fn a_standby_cluster_keeps_what_its_restored_source_lacks() -> Result<()> 
     until_prints(&site_b.ctl(), &["history"], &["saved in"]).await?;
     site_b.finish();
     site_a.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_replica_that_does_not_start_saves_its_wal() -> Result<()> {
+    let (mut cluster, _) = source(3).await?;
+    let [old, ahead, behind] = primary_first(&cluster).await?;
+    set(&cluster, &["sync.mode=async"]).await?;
+    until_rows(&cluster, "notes", 100).await?;
+    ctl(&cluster, &format!("stop --yes {behind}")).await?;
+    insert_rows(&cluster, 7).await?;
+    wait::until("the rows on one replica", TIMEOUT, || async {
+        ensure!(cluster.direct(&ahead)?.value::<i64>(COUNT).await? == 107);
+        Ok(())
+    })
+    .await?;
+    ctl(&cluster, &format!("stop --yes {ahead}")).await?;
+    let data = cluster.member(&ahead)?.postgres_directory();
+    fs::remove_dir_all(data.join("pg_xact"))?;
+    cluster.member_mut(&old)?.kill(Component::Node)?;
+    let client = cluster.ctl_of(&behind)?;
+    until_prints(&client, &["start", &behind], &[]).await?;
+    let failover = ["failover", "--yes", "--allow-data-loss", "--to", &behind];
+    wait::until("the failover", TIMEOUT, || async {
+        client.run(&failover).await?;
+        cluster
+            .direct(&behind)?
+            .run("CREATE TABLE IF NOT EXISTS later ()")
+            .await
+    })
+    .await?;
+
+    client.run_ok(&["start", "--no-wait", &ahead]).await?;
+    until_prints(
+        &client,
+        &["history"],
+        &["saved in", &format!("{ahead}/discarded-wal")],
+    )
+    .await?;
+    cluster.finish();
     Ok(())
 }

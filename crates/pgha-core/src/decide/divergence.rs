@@ -2,7 +2,7 @@
 
 use super::maintenance::{leave_stopped_while_paused, restart_if_requested};
 use super::revoked::drop_slots;
-use super::{Decision, Input, JobKind, Tree, begin_job, start_standby};
+use super::{Data, Decision, Input, JobKind, Tree, begin_job, start_standby};
 use crate::discarded::describe;
 use crate::lineage::WalRange;
 use crate::report::{MemberState, Role};
@@ -18,7 +18,10 @@ pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> b
         OnDivergence::Rewind => false,
         OnDivergence::Wait => true,
     };
-    if !waits || input.settled_position().is_none() {
+    let is_unstarted = local.unstarted.is_some()
+        && local.settled.is_none()
+        && matches!(local.data, Data::Cluster(_));
+    if !waits || input.settled_position().is_none() && !is_unstarted {
         return false;
     }
     let ranges = local.diverged_wal(state);

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::decide::{Data, DataCluster};
-use pgha_core::lineage::Fork;
+use pgha_core::lineage::{Fork, Position};
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
 use pgha_data::shadow_directory::major_version;
-use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, restored, rewound_to, timeline};
+use pgha_data::{
+    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, restored, rewound_to, timeline,
+};
 
 use super::LocalPostgres;
 
@@ -55,6 +57,8 @@ pub struct Inspection {
     pub data: Data,
     /// Where the WAL of the primary ended.
     pub end: Option<(TimelineId, Lsn)>,
+    /// See [`pgha_core::decide::Local::unstarted`].
+    pub unstarted: Option<(SystemIdentifier, Position)>,
 }
 
 impl LocalPostgres {
@@ -90,7 +94,21 @@ impl LocalPostgres {
         let end = primary_run
             .zip(end)
             .map(|(primary_run, end)| (primary_run.timeline, end));
-        Inspection { data, end }
+        Inspection {
+            data,
+            end,
+            unstarted: None,
+        }
+    }
+
+    /// Reads the WAL files of data that PostgreSQL has not started on, or cannot start on. A job that
+    /// has left data unfinished has saved its WAL before.
+    pub fn read_unstarted(&self, found: &mut Inspection, has_failed: bool) {
+        let is_corrupt =
+            found.data == Data::Unfinished && !Marker::exists(&self.layout.run_dir).unwrap_or(true);
+        if is_corrupt || has_failed && matches!(found.data, Data::Cluster(_)) {
+            found.unstarted = end_of_wal_files(&self.installation(), &self.layout.data_dir);
+        }
     }
 
     /// Records that the primary of `epoch` left `data`, if its shutdown was clean. The record is

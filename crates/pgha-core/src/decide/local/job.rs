@@ -220,14 +220,18 @@ impl Local {
 
     /// The WAL that a rewind or re-clone would drop, as far as it is known.
     pub fn diverged_wal(&self, state: &ClusterState) -> Vec<WalRange> {
-        if !matches!(&self.data, Data::Cluster(data) if Some(data.system_identifier) == state.system_identifier)
-        {
-            return Vec::new();
-        }
-        // Of data that does not start, only the WAL files were read.
-        let unstarted = self.lost_wal_end.filter(|_| self.start_failures.count > 0);
-        let unstarted = unstarted.map(|(timeline, end)| state.lineage.position_at(timeline, end));
-        let position = self.settled.as_ref().or(unstarted.as_ref());
+        let is_own = |id| Some(id) == state.system_identifier;
+        let has_data = matches!(&self.data, Data::Cluster(data) if is_own(data.system_identifier));
+        let unstarted = self.unstarted.as_ref().filter(|(id, _)| is_own(*id));
+        let unstarted = unstarted.map(|(_, it)| Position {
+            left: it.left.clone(),
+            ..state.lineage.position_at(it.timeline, it.end)
+        });
+        let position = self
+            .settled
+            .as_ref()
+            .filter(|_| has_data)
+            .or(unstarted.as_ref());
         position
             .map(|it| state.lineage.diverged_wal(it))
             .unwrap_or_default()
@@ -293,7 +297,7 @@ impl Local {
                 self.upstream = None;
                 self.detached_since = None;
                 self.receiver_stuck_since = None;
-                self.settled = Some(position);
+                (self.settled, self.unstarted) = (Some(position), None);
             }
             JobDone::Promoted(opened, at) => {
                 if let Data::Cluster(data) = &mut self.data {
@@ -314,7 +318,7 @@ impl Local {
                 let before = self.unproven_clones.map_or(0, |(count, _)| count);
                 self.unproven_clones = rewound.is_none().then_some((before + 1, began));
                 self.receivers = Receivers::default();
-                self.settled = None;
+                (self.settled, self.unstarted) = (None, None);
                 self.start_failures.count = 0;
                 if self.requests.is_cloning {
                     self.requests.end(Maintenance::Reinit, RequestState::Done);
@@ -325,6 +329,7 @@ impl Local {
                 (self.swapped_for, self.unproven_clones) = (wanted, None);
                 // These are about the former data.
                 (self.settled, self.lost_wal_end, self.rewound) = (None, None, None);
+                self.unstarted = None;
                 self.start_failures.count = 0;
                 self.left_stopped = false;
             }

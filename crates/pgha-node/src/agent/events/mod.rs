@@ -41,8 +41,13 @@ impl Agent {
                     job.from_repository = reads;
                 }
             }
-            Event::Inspected(Inspection { data, end }) => {
+            Event::Inspected(Inspection {
+                data,
+                end,
+                unstarted,
+            }) => {
                 self.local.set_data(data);
+                self.local.unstarted = unstarted;
                 if let Some((timeline, end)) = end {
                     self.local.record_wal_end(timeline, end);
                 }

@@ -195,8 +195,10 @@ impl Agent {
             self.has_run_postgres,
         );
         let stop = self.unrecorded_stop.take();
+        let has_failed = self.local.start_failures.count > 0;
         tokio::task::spawn_blocking(move || {
             let mut found = server.inspect(ended.as_ref(), ran);
+            server.read_unstarted(&mut found, has_failed);
             if let Some(epoch) = stop {
                 server.record_stop(epoch, &mut found.data);
             }
