@@ -272,8 +272,8 @@ impl Checkers {
         let timeline = n.disk.data.as_ref().map(|it| it.timeline());
         let is_restoring = world.truth.journal.iter().any(|it| {
             let is_abandoned_here = !it.opened && it.timeline == timeline;
-            matches!(it.cause, Cause::Restore(_))
-                && (it.epoch > world.history.newest_opened() || is_abandoned_here)
+            let is_pending = it.epoch > world.history.newest_opened();
+            matches!(&it.cause, Cause::Restore(restore) if is_abandoned_here || is_pending && restore.member == n.name)
         });
         let Some(data) = n
             .disk
