@@ -6,8 +6,8 @@ use super::{Data, Decision, Input, JobKind, Tree, begin_job, start_standby};
 use crate::discarded::describe;
 use crate::lineage::WalRange;
 use crate::report::{MemberState, Role};
-use crate::settings::OnDivergence;
-use crate::{Level, Reason};
+use crate::settings::{OnDivergence, SyncMode};
+use crate::{ClusterState, Level, Reason};
 
 /// Returns true while the data must not be replaced. PostgreSQL runs without an upstream, so that
 /// the data can be inspected.
@@ -50,6 +50,15 @@ pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> b
         _ => {}
     }
     true
+}
+
+/// Whether a rewind may destroy diverged WAL with this many commits, although it could not be saved.
+/// With synchronous replication, no client was told of them, or an operator has accepted their loss.
+pub fn may_rewind_unsaved(state: &ClusterState, commits: Option<u64>) -> bool {
+    let settings = &state.settings;
+    commits == Some(0)
+        || settings.on_divergence == OnDivergence::Rewind
+        || settings.sync_mode != SyncMode::Async
 }
 
 fn has_consent(input: &Input<'_>, range: &WalRange) -> bool {

@@ -52,6 +52,7 @@ use std::time::Duration;
 pub use action::{Action, Decision, Rationale};
 pub use commits::commits_finding;
 pub use declared_slots::slot_finding;
+pub use divergence::may_rewind_unsaved;
 pub use downtime::last_writable;
 pub use drain::{DRAIN_TIMEOUT, IDLE_MIN};
 pub use handover::pools_paused_for;

@@ -163,3 +163,16 @@ fn the_position_of_restored_data_reaches_the_raft_leader() {
     let sent = serde_json::to_string(&report).expect("JSON");
     assert_eq!(serde_json::from_str(&sent).ok(), Some(report));
 }
+
+#[test]
+fn acknowledged_commits_are_not_rewound_unless_they_were_saved() {
+    let mut state = Scene::new().state;
+    state.settings.set("sync.mode", "async").expect("valid");
+    let may = |state: &_| [Some(0), Some(2), None].map(|it| may_rewind_unsaved(state, it));
+    assert_eq!(may(&state), [true, false, false]);
+    state
+        .settings
+        .set("on_divergence", "rewind")
+        .expect("valid");
+    assert_eq!(may(&state), [true; 3]);
+}

@@ -53,9 +53,8 @@ pub(super) async fn count_commits(context: &JobContext) -> Option<u64> {
     Some(commits)
 }
 
-/// Saves the diverged WAL, and returns its commits. A failure is reported, and does not keep the
-/// member from rejoining.
-pub(super) async fn save(context: &JobContext) -> Option<u64> {
+/// Saves the diverged WAL, if there is any. A failure is reported in the result.
+pub(super) async fn save(context: &JobContext) -> Option<DiscardedWal> {
     let (server, state, last) = (
         context.worker.server(),
         &context.state,
@@ -66,7 +65,7 @@ pub(super) async fn save(context: &JobContext) -> Option<u64> {
         .join(format!("{:08X}-{:016X}", last.timeline.0, last.to.0));
     // An earlier attempt at this job may have changed the WAL since.
     if let Some(saved) = blocking_io(|| read_summary(&directory)) {
-        return saved.commits;
+        return Some(saved);
     }
     (context.progress)("saving the WAL that only this member has".to_owned());
     let lost = context
@@ -90,11 +89,10 @@ pub(super) async fn save(context: &JobContext) -> Option<u64> {
         }
     });
     tracing::warn!("{wal}");
-    let commits = wal.commits;
     server
         .discarded
-        .send_modify(|unreported| unreported.push(wal));
-    commits
+        .send_modify(|unreported| unreported.push(wal.clone()));
+    Some(wal)
 }
 
 fn write(server: &LocalPostgres, directory: &Path, wal: &mut DiscardedWal) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 
 use anyhow::bail;
 use pgha_core::backlog::Backlog;
-use pgha_core::decide::JobDone;
+use pgha_core::decide::{JobDone, may_rewind_unsaved};
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{Epoch, Lsn, MemberName};
@@ -50,7 +50,7 @@ pub(super) async fn clone(
         wal_location_of: None,
     };
     let lost = lost_range(context, None);
-    let commits = discard::save(context).await;
+    let commits = discard::save(context).await.and_then(|saved| saved.commits);
     if let Some(major) = context.state.major {
         server.use_major(major)?;
     } else if shadow_directory::major_version(&server.layout.data_dir).is_none() {
@@ -100,7 +100,16 @@ pub(super) async fn rewind(
             .map(|position| position.timeline)
             .filter(|timeline| context.state.lineage.path_to(*timeline).is_none()),
     };
-    let commits = discard::save(context).await;
+    let saved = discard::save(context).await;
+    let commits = saved.as_ref().and_then(|saved| saved.commits);
+    if let Some(problem) = saved.and_then(|saved| saved.problem)
+        && !may_rewind_unsaved(&context.state, commits)
+    {
+        bail!(
+            "the WAL that only this member has was not saved completely ({problem}): re-cloning \
+             instead, which keeps the old data; set on_divergence=rewind to discard it"
+        );
+    }
     let running = job::rewind(server.installation(), server.layout.clone(), options);
     match wait_with_progress(running, from, "rewound", context).await? {
         JobOutcome::RewindNotNeeded => {
