@@ -10,6 +10,7 @@ use tokio_postgres::error::SqlState;
 use crate::remote::{Login, Remote, Tls};
 use crate::session::{FORK_ROWS, SessionError, parse_fork_row, timeline_of_walfile, with_timeout};
 use pgha_data::config::quote_literal;
+use pgha_data::segment_number;
 use pgha_data::timeline::{TimelineError, history_name, parse_history};
 
 /// Connection options for the source.
@@ -36,6 +37,8 @@ pub struct SourceProbe {
     pub history: SourceHistory,
     /// The end of its WAL.
     pub wal_end: Lsn,
+    /// Where its oldest WAL file begins, if the role may list them.
+    pub oldest_wal: Option<Lsn>,
     /// Whether the source accepts writes.
     pub is_writable: bool,
     /// The timeline of its last checkpoint.
@@ -152,7 +155,8 @@ async fn connect(options: &SourceOptions) -> Result<Remote, SourceError> {
 
 /// The subset of the local probe query that an unprivileged role may run.
 const STATUS_SQL: &str = "\
-SELECT r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier, \
+SELECT pg_catalog.has_function_privilege('pg_catalog.pg_ls_dir(text, boolean, boolean)', 'EXECUTE') AS may_list, \
+ r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier, \
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS checkpointed, \
  CASE WHEN r THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
   ELSE pg_catalog.pg_current_wal_flush_lsn() END AS wal_end, \
@@ -173,15 +177,30 @@ async fn query_status(options: &SourceOptions) -> Result<SourceProbe, SourceErro
         left: switchpoints(&source, options, timeline).await?,
         fork_ids: fork_ids(&source).await?,
     };
+    // A failure would show in PostgreSQL's log on the source.
+    let oldest_wal = match row.flag("may_list") {
+        true => oldest_wal(&source).await,
+        false => None,
+    };
     if let Some(slot) = options.slot.as_ref().filter(|_| is_writable) {
         create_slot(&source, slot).await?;
     }
     Ok(SourceProbe {
         history,
         wal_end: row.required("wal_end")?,
+        oldest_wal,
         is_writable,
         checkpoint_timeline,
     })
+}
+
+async fn oldest_wal(source: &Remote) -> Option<Lsn> {
+    let sql = "SELECT (SELECT '00000000' || min(substr(name, 9)) FROM pg_catalog.pg_ls_dir('pg_wal', true, false) name \
+               WHERE name ~ '^[0-9A-F]{24}$') AS name, bytes_per_wal_segment AS bytes FROM pg_catalog.pg_control_init()";
+    let found = source.rows(sql).await.ok()?;
+    let row = found.one().ok()?;
+    let bytes = row.required("bytes").ok()?;
+    Some(Lsn(segment_number(row.text("name")?, bytes)? * bytes))
 }
 
 /// Returns the LSN at which the source switched away from each ancestor timeline.

@@ -85,9 +85,17 @@ fn verdict(input: &Input<'_>) -> Option<Verdict> {
     Some(lineage.check(input.settled_position()?, lineage.head))
 }
 
-/// Whether the upstream keeps disconnecting the receiver, and there is no other one to try.
+/// Whether the upstream keeps disconnecting the receiver, and there is no other one to try. A bad
+/// link does that too, so the source's own files have the last word.
 fn lacks_required_wal(input: &Input<'_>) -> bool {
-    input.local.receivers.are_rejected() && !has_left_relay(input)
+    let local = input.local;
+    let has_left_member = (local.left_upstream.as_ref())
+        .is_some_and(|(node, _)| input.state.members.contains_key(node));
+    let oldest = recent_source(input).and_then(|it| it.oldest_wal);
+    let is_on_source = oldest
+        .zip(local.settled.as_ref())
+        .is_some_and(|(oldest, own)| oldest <= own.end);
+    local.receivers.are_rejected() && !has_left_relay(input) && (has_left_member || !is_on_source)
 }
 
 fn reconcile_stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {

@@ -152,6 +152,7 @@ fn to_status(address: &str, answer: SourceProbe, slot: Option<&str>) -> Observed
             history: answer.history,
             end: answer.wal_end,
         },
+        oldest_wal: answer.oldest_wal,
         checkpointed: answer.checkpoint_timeline,
         slot: slot.map(str::to_owned),
         at: clock::now(),

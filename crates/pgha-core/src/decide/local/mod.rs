@@ -355,6 +355,8 @@ pub struct ObservedSource {
     pub address: String,
     /// Its timeline history and end of WAL.
     pub status: SourceStatus,
+    /// Where its oldest WAL file begins, if it tells.
+    pub oldest_wal: Option<Lsn>,
     /// The timeline of its last checkpoint, which `pg_rewind` relies on.
     pub checkpointed: TimelineId,
     /// The slot that it keeps for this member, if there is one.

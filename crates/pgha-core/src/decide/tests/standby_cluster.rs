@@ -57,6 +57,7 @@ fn demoted(system_identifier: SystemIdentifier) -> Scene {
             history: history(system_identifier),
             end: Lsn(0x2000),
         },
+        oldest_wal: None,
         checkpointed: TimelineId(2),
         slot: Some("pgha_main_n1".to_owned()),
         at: NOW,
@@ -307,5 +308,17 @@ fn rewound_data_that_never_becomes_consistent_is_cloned() {
             .local
             .fail_job("not yet accepting connections".to_owned(), Mono::ZERO);
     }
+    assert!(clones_once_stopped(&mut scene));
+}
+
+#[test]
+fn a_bad_link_to_the_source_causes_no_clone() {
+    let mut scene = demoted(IDENTIFIER);
+    adopt_history(&mut scene);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    super::follow::reject_receivers(&mut scene.local);
+    scene.local.source.as_mut().expect("it answers").oldest_wal = Some(Lsn(0x1000));
+    assert!(followed(&scene.decide()).is_some());
+    scene.local.source.as_mut().expect("it answers").oldest_wal = Some(Lsn(0x1001));
     assert!(clones_once_stopped(&mut scene));
 }
