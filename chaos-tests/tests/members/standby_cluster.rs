@@ -182,3 +182,48 @@ async fn a_lost_site_returns_as_the_standby_cluster() -> anyhow::Result<()> {
     site_b.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_slots_of_a_standby_cluster_survive_a_switchover_at_its_source() -> anyhow::Result<()> {
+    let (site_a, primary) = source(2).await?;
+    let site_b = Cluster::start(1).await?;
+    let (port, slots) = (
+        site_a.read_write(&primary)?,
+        "FROM pg_replication_slots WHERE slot_name NOT LIKE 'pgha_t%'",
+    );
+    // As release 0.5.0 named it.
+    port.run("SELECT pg_create_physical_replication_slot('standby_chaos_n1', true)")
+        .await?;
+    let everywhere = async |sql: &str, expected: &str| {
+        for name in site_a.names() {
+            until_value(&site_a.direct(&name)?, sql, &expected.to_owned()).await?;
+        }
+        anyhow::Ok(())
+    };
+    let names = format!("SELECT coalesce(string_agg(slot_name, ','), '') {slots}");
+    demote_to_standby(&site_b, &site_a).await?;
+    until_rows(&site_b, "notes", 100).await?;
+    everywhere(&names, "pgha_dr_chaos_n1").await?;
+
+    site_b.ctl().run_ok(&["stop", "--yes", "n1"]).await?;
+    insert_rows(&site_a, 1).await?;
+    let needed: String = port.value("SELECT pg_current_wal_lsn()::text").await?;
+    port.run("SELECT pg_switch_wal()").await?;
+    site_a.ctl().run_ok(&["switchover", "--yes"]).await?;
+    everywhere(
+        &format!("SELECT (restart_lsn <= '{needed}')::text {slots}"),
+        "true",
+    )
+    .await?;
+    site_b.ctl().run_ok(&["start", "--no-wait", "n1"]).await?;
+    until_rows(&site_b, "notes", 101).await?;
+
+    site_b
+        .ctl()
+        .run_ok(&["promote-cluster", "--yes", "--source-is-down"])
+        .await?;
+    everywhere(&names, "").await?;
+    site_b.finish();
+    site_a.finish();
+    Ok(())
+}

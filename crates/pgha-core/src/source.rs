@@ -8,6 +8,8 @@ use crate::lineage::{Fork, Lineage, WalRange};
 use crate::{Epoch, ForkId, Lsn, MemberName, Secret, SystemIdentifier, TimelineId};
 
 const SLOT_LENGTH_MAX: usize = 63;
+/// Marks the slots of a standby cluster, which a pgha source keeps on all of its members.
+const SLOT_PREFIX: &str = "pgha_dr_";
 
 /// The source of a standby cluster. While there is one, no member of the cluster becomes primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,11 +70,21 @@ impl Source {
     pub fn slot(&self, cluster: &str, member: &MemberName) -> Option<String> {
         // A slot name has at most 63 lower-case letters, digits and `_` (manual, 27.2.6). The
         // member name is never truncated, because two members cannot share a slot.
-        let left = SLOT_LENGTH_MAX.saturating_sub("standby__".len() + member.0.len());
+        let left = SLOT_LENGTH_MAX.saturating_sub(SLOT_PREFIX.len() + 1 + member.0.len());
         let cluster: String = cluster.chars().take(left).collect();
-        let text = format!("standby_{cluster}_{member}").to_ascii_lowercase();
+        let text = format!("{SLOT_PREFIX}{cluster}_{member}").to_ascii_lowercase();
         let safe = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         self.slots.then(|| text.chars().map(safe).collect())
+    }
+
+    /// Whether a standby cluster has created this slot.
+    pub fn is_slot(name: &str) -> bool {
+        name.starts_with(SLOT_PREFIX)
+    }
+
+    /// The name that releases up to 0.5.0 gave a slot.
+    pub fn former_slot(slot: &str) -> String {
+        slot.replacen(SLOT_PREFIX, "standby_", 1)
     }
 
     /// The addresses, separated by commas.
@@ -174,7 +186,7 @@ mod tests {
         let slot = |cluster: &str, member: &str| source.slot(cluster, &member.into());
         assert_eq!(
             slot("Shop-1", "db.a").as_deref(),
-            Some("standby_shop_1_db_a")
+            Some("pgha_dr_shop_1_db_a")
         );
         let cluster = "c".repeat(63);
         let long = slot(&cluster, "n1").expect("a slot");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::{ForkId, Lsn, Secret, SourceHistory, SystemIdentifier, TimelineId};
+use pgha_core::{ForkId, Lsn, Secret, Source, SourceHistory, SystemIdentifier, TimelineId};
 use tokio_postgres::error::SqlState;
 
 use crate::remote::{Login, Remote, Tls};
@@ -236,12 +236,18 @@ async fn fork_ids(source: &Remote) -> Result<BTreeMap<TimelineId, ForkId>, Sourc
     Ok(rows.collect())
 }
 
-/// Creates the slot if it is missing, reserving WAL immediately.
+/// Creates the slot if it is missing, reserving WAL immediately. It takes over the position of a slot
+/// with the former name, which is dropped once nothing reads it.
 async fn create_slot(source: &Remote, slot: &str) -> Result<(), SourceError> {
+    let former = quote_literal(&Source::former_slot(slot)).map_err(SessionError::from)?;
     let slot = quote_literal(slot).map_err(SessionError::from)?;
+    let slots = "FROM pg_catalog.pg_get_replication_slots() WHERE slot_name =";
+    let is_missing = format!("NOT EXISTS (SELECT {slots} {slot})");
     let sql = format!(
-        "SELECT pg_catalog.pg_create_physical_replication_slot({slot}, true) WHERE NOT EXISTS \
-         (SELECT FROM pg_catalog.pg_get_replication_slots() WHERE slot_name = {slot})"
+        "SELECT pg_catalog.pg_copy_physical_replication_slot(slot_name, {slot}) {slots} {former} \
+         AND restart_lsn IS NOT NULL AND {is_missing}; \
+         SELECT pg_catalog.pg_drop_replication_slot(slot_name) {slots} {former} AND NOT active; \
+         SELECT pg_catalog.pg_create_physical_replication_slot({slot}, true) WHERE {is_missing}"
     );
     source.rows(&sql).await?;
     Ok(())

@@ -1,5 +1,5 @@
-//! Replication slots declared in the settings. They exist on every member, so that they survive a
-//! change of primary. Other slots are left alone.
+//! Replication slots declared in the settings, or created by a standby cluster. They exist on every
+//! member, so that they survive a change of primary. Other slots are left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::{Action, Decision, Input, Probe, SlotError, UserSlot, slot_copies};
 use crate::operation::SlotMade;
 use crate::report::{Finding, MemberReport, SlotReport};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool};
-use crate::{ClusterState, Level};
+use crate::{ClusterState, Level, Source};
 
 /// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
 const SLOT_LAG_MAX: u64 = 16 << 20;
@@ -303,7 +303,8 @@ pub(super) fn slot_reports(input: &Input<'_>) -> Vec<SlotReport> {
     let kept = there.filter(|slot| match slots.get(&slot.name) {
         Some(Some(DeclaredSlot::Physical | DeclaredSlot::Synchronous)) => !slot.logical,
         Some(Some(DeclaredSlot::Logical { .. })) => slot.logical && !syncs_slots,
-        Some(None) | None => false,
+        Some(None) => false,
+        None => Source::is_slot(&slot.name) && !slot.logical && !slot.lost,
     });
     let report = |slot: &UserSlot| SlotReport {
         name: slot.name.clone(),
@@ -324,17 +325,25 @@ pub(super) fn reconcile_replica(
     let copies = slot_copies::should_keep(input, &primary.name, probe);
     let declared = input.state.settings.declared_slots();
     let kept = declared.filter(|(_, slot)| copies || slot.is_physical());
-    let keep = kept.filter_map(|(name, _)| {
-        let there = primary.declared.iter().find(|slot| slot.name == *name)?;
-        let needed = there.restart_lsn?;
-        let own = probe.user_slots.iter().find(|slot| slot.name == *name);
-        let keeps = |own: &UserSlot| {
-            let behind = own.restart_lsn.map(|lsn| lsn.bytes_behind(needed));
-            // A logical copy is advanced by its consumer's progress, not by its WAL alone.
-            !own.lost && (own.logical || behind.is_some_and(|bytes| bytes <= SLOT_LAG_MAX))
-        };
-        (!own.is_some_and(keeps)).then(|| (name.clone(), Some(needed)))
-    });
+    let implied = primary
+        .declared
+        .iter()
+        .map(|slot| &slot.name)
+        .filter(|name| Source::is_slot(name));
+    let keep = kept
+        .map(|(name, _)| name)
+        .chain(implied)
+        .filter_map(|name| {
+            let there = primary.declared.iter().find(|slot| slot.name == *name)?;
+            let needed = there.restart_lsn?;
+            let own = probe.user_slots.iter().find(|slot| slot.name == *name);
+            let keeps = |own: &UserSlot| {
+                let behind = own.restart_lsn.map(|lsn| lsn.bytes_behind(needed));
+                // A logical copy is advanced by its consumer's progress, not by its WAL alone.
+                !own.lost && (own.logical || behind.is_some_and(|bytes| bytes <= SLOT_LAG_MAX))
+            };
+            (!own.is_some_and(keeps)).then(|| (name.clone(), Some(needed)))
+        });
     let keep: BTreeMap<_, _> = keep.collect();
     let stale = probe.user_slots.iter();
     let stale = stale.filter(|slot| is_stale(input, primary, slot, copies));
@@ -346,6 +355,19 @@ pub(super) fn reconcile_replica(
     }
     if copies {
         slot_copies::sync(input, primary, probe, decision);
+    }
+}
+
+/// Drops the slots that a standby cluster had here before this cluster became one itself.
+pub(super) fn drop_standby_cluster_slots(input: &Input<'_>, decision: &mut Decision) {
+    let slots = input.local.probe.iter().flat_map(|probe| &probe.user_slots);
+    let left = slots.filter(|slot| Source::is_slot(&slot.name) && !slot.active);
+    let drop: Vec<_> = left.map(|slot| slot.name.clone()).collect();
+    if !drop.is_empty() {
+        decision.act(Action::KeepDeclared {
+            keep: BTreeMap::new(),
+            drop,
+        });
     }
 }
 
@@ -363,7 +385,18 @@ fn is_copy(slot: &UserSlot, primary: &MemberReport, declared: &DeclaredSlot) -> 
 /// and PostgreSQL 17 does not replace it with a synced slot. If this replica keeps `copies`, the
 /// slot counts as one of them.
 fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: bool) -> bool {
-    let declared = input.state.settings.slots.get(&slot.name);
+    // The slots of its members show that the primary has listed its slots.
+    let is_listed = input.state.level >= Level::V0_6 && !primary.slots.is_empty();
+    let implied = (Source::is_slot(&slot.name) && !slot.logical && is_listed).then(|| {
+        let exists = primary.declared.iter().any(|it| it.name == slot.name);
+        exists.then_some(DeclaredSlot::Physical)
+    });
+    let declared = input
+        .state
+        .settings
+        .slots
+        .get(&slot.name)
+        .or(implied.as_ref());
     let gone = match declared {
         // A copy of a different slot than the primary's. A physical slot is just the placeholder
         // for a logical one.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::clones::{is_clone_source, wait_after_unproven_clones};
+use super::declared_slots::drop_standby_cluster_slots;
 use super::divergence::wait_for_operator;
 use super::follow::{is_cycle, is_end_inspected, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
@@ -196,6 +197,7 @@ fn reconcile_attached(input: &Input<'_>, decision: &mut Decision) {
         return;
     }
     let Some(since) = input.local.detached_since else {
+        drop_standby_cluster_slots(input, decision);
         return decision.set_state(Role::Replica, MemberState::Streaming, None);
     };
     decision.set_state(Role::Replica, MemberState::Starting, Reason::NotStreaming);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pgha_core::journal::JournalEntry;
 use pgha_core::report::Finding;
 use pgha_core::settings::parse_pg_bool;
-use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
+use pgha_core::{ClusterState, Epoch, MemberName, Source, StartKind};
 use pgha_node::postgres::{STATEMENT_TIMEOUT, opened_timeline};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
@@ -154,7 +154,7 @@ fn warnings(
         ),
         warning_about(
             slots(found, |slot| {
-                is_replica && slot.is_unused && !is_declared(slot)
+                is_replica && slot.is_unused && !is_declared(slot) && !Source::is_slot(&slot.name)
             }),
             "this replica retains WAL for slots without a consumer",
             "if no consumer will return, run `SELECT pg_drop_replication_slot('NAME')` on this member",
