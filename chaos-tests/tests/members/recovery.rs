@@ -6,6 +6,7 @@ mod discarded;
 mod large_clones;
 mod members;
 mod repository;
+mod reset;
 mod restores;
 mod s3;
 mod tablespaces;

@@ -54,6 +54,7 @@ pub use clone::{catch_up, repository_cloner};
 pub use receive::{ReceiveArgs, main as receive};
 pub use repository::remote::{RemoteArgs, main as connect_remote};
 pub use restore::new_cluster::{RestoreArgs, main as restore};
+pub use restore::reset::{ResetArgs, main as reset};
 pub use service::BackupService;
 
 const BACKUP_RUNNING: &str = "a backup is running";

@@ -78,6 +78,10 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Restore from a backup on a host with no running sidecar.
     Restore(Box<pgha_backup::RestoreArgs>),
+    /// Prepare a stopped member's data for a new cluster, if the Raft stores are lost.
+    ///
+    /// Deletes nothing. Run it on every member, then start them.
+    Reset(Box<pgha_backup::ResetArgs>),
     /// Stream the cluster's WAL to a separate host, up to the last commit.
     Receive(pgha_backup::ReceiveArgs),
     /// Run a proxy to the cluster on an application host.
@@ -179,6 +183,7 @@ fn main() -> ExitCode {
         Command::Container { command } => container::main(&command),
         Command::Demo(args) => demo::main(&args),
         Command::Restore(args) => pgha_backup::restore(&args),
+        Command::Reset(args) => pgha_backup::reset(&args),
         Command::Receive(args) => pgha_backup::receive(&args),
         Command::ArchiveWal(args) => pgha_backup::archive(args),
         Command::BackupRemote(args) => pgha_backup::connect_remote(&args),

@@ -3,3 +3,4 @@
 pub(crate) mod accept;
 pub(crate) mod new_cluster;
 pub(crate) mod preview;
+pub(crate) mod reset;

@@ -208,10 +208,11 @@ async fn recover(
 }
 
 /// Lists what the new cluster inherits, and what is left to the operator.
-fn describe(stored: &ClusterFile, settings: &StoredSettings) -> String {
+pub(super) fn describe(stored: &ClusterFile, settings: &StoredSettings) -> String {
     if *stored == ClusterFile::default() {
-        return "The repository has no cluster settings: apply yours, including the authentication rules, \
-                before clients connect.\n".to_owned();
+        return "No cluster settings were found: apply yours, including the authentication rules, \
+                before clients connect.\n"
+            .to_owned();
     }
     let values = settings
         .values

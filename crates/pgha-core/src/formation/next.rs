@@ -71,7 +71,7 @@ pub fn next(
         }
         StorageState::Corrupt | StorageState::Lost | StorageState::Member { .. } => {
             let text = "this member's Raft store is lost and no running cluster is reachable: \
-                        start the members that still have their stores"
+                        start the members that still have their stores, or if none has, run `pgha reset` on each"
                 .to_owned();
             return FormationStep::Wait(Reason::StoreDamaged, text);
         }
