@@ -27,6 +27,12 @@ for cell in "$@"; do
         failed+=("$cell")
     fi
 done
+echo "== the newest pgBackRest, with archive-async"
+tools=$(scripts/postgres.sh sid)
+if ! PGHA_TEST_ARCHIVE_ASYNC=1 PATH=${tools%/bin}/tools:$path env -u PGHA_PG_BIN_DIR \
+    "$cargo" test --workspace --locked --no-fail-fast --test members -- backup:: recovery::; then
+    failed+=("of the distribution, and the newest pgBackRest")
+fi
 if [ ${#failed[@]} -gt 0 ]; then
     echo "test-versions: failed with PostgreSQL ${failed[*]}" >&2
     exit 1

@@ -17,6 +17,7 @@ memory=/tmp/pgha-mem
 reports=target/nextest
 background=
 status=0
+runs=0
 # Tests wait by retrying, and each failed attempt would capture a backtrace. Panics still print one.
 export RUST_LIB_BACKTRACE=0
 # The user's own connection settings, locale and .psqlrc must not reach the tests' clients.
@@ -88,7 +89,7 @@ finish_simulation() {
 
 # keep_report PROFILE
 keep_report() {
-    mv "$reports/$1/junit.xml" "$reports/$tier-$1.xml" 2>/dev/null && return
+    mv "$reports/$1/junit.xml" "$reports/$tier-$1-$((++runs)).xml" 2>/dev/null && return
     echo "test: some tests did not run: see the error above" >&2
     status=1
 }
@@ -125,6 +126,13 @@ full)
         PGHA_PG_BIN_DIR=$postgres_17 run default --test members -E 'test(/^subscription::/)'
     else
         run default --test members -E "$needs_17"
+    fi
+    # The main paths again, with the pgBackRest of the container image.
+    if newest=$(scripts/postgres.sh sid); then
+        paths='data_is_restored_after|a_second_repository|reverted_hosts|changes_that_a_rollback|recovery::damage::'
+        PATH=${newest%/bin}/tools:$PATH PGHA_TEST_ARCHIVE_ASYNC=1 run default --test members -E "test(/$paths/)"
+    else
+        status=1
     fi
     finish_simulation
     ;;

@@ -23,6 +23,15 @@ pub(crate) fn enable_backups(member: &mut Member, repository: &str) {
     member.set_flag("--backup-repository", repository);
     member.set_flag("--backup-full", "none");
     member.set_flag("--backup-incremental", "none");
+    let is_given = member
+        .flags
+        .iter()
+        .any(|it| it.starts_with("archive-async"));
+    if std::env::var_os("PGHA_TEST_ARCHIVE_ASYNC").is_some() && !is_given {
+        member
+            .flags
+            .extend(["--backup-option", "archive-async=y"].map(String::from));
+    }
 }
 
 /// Starts a cluster with a secret, a shared repository and a first backup. The prefix is empty, or

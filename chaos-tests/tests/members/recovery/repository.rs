@@ -1,12 +1,13 @@
 //! Gaps in the WAL archive, and a second history in the repository (P20).
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use pgha_harness::netns;
 use pgha_harness::process::run_ok;
-use pgha_harness::{Cluster, skip};
+use pgha_harness::{Cluster, skip, wait};
 use serde_json::Value;
 
 use super::{
@@ -186,6 +187,33 @@ async fn the_owner_archives_although_its_record_cannot_be_updated() -> Result<()
     ctl(&cluster, "switchover --yes").await?;
     ctl(&cluster, "backup check").await?;
     until_finding(&cluster, "problem", "cannot be updated").await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_repository_that_is_down_does_not_stop_archiving() -> Result<()> {
+    let mut cluster = with_backup(options(2).flag("--backup-option", "archive-async=y")).await?;
+    let second = cluster.scratch.path().join("second");
+    cluster.account.create_dir(&second, 0o700)?;
+    power_off(&mut cluster)?;
+    for member in &mut cluster.members {
+        let option = format!("repo2-path={}", second.display());
+        member.flags.extend(["--backup-option".to_owned(), option]);
+    }
+    boot(&mut cluster).await?;
+    until_prints(&cluster.ctl(), &["backup", "check"], &["works"]).await?;
+
+    fs::set_permissions(&second, fs::Permissions::from_mode(0o000))?;
+    ctl(&cluster, "switchover --yes").await?;
+    insert_rows(&cluster, 1).await?;
+    let switch = "SELECT left(pg_walfile_name(pg_switch_wal()), 8)::int";
+    let timeline: i32 = cluster.read_write("n1")?.value(switch).await?;
+    let has_arrived = || archived_segments(&cluster, timeline).is_ok_and(|it| it > 0);
+    wait::until_true("WAL of the new primary", TIMEOUT, has_arrived).await?;
+    until_finding(&cluster, "problem", "additional backup repository").await?;
+    fs::set_permissions(&second, fs::Permissions::from_mode(0o700))?;
+    assert_eq!(restored_rows(&cluster, "latest").await?, 101);
     cluster.finish();
     Ok(())
 }

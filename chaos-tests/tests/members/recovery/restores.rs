@@ -15,6 +15,7 @@ use super::{
 use crate::helpers::{
     TIMEOUT, assert_prints, path_string, primary_first, set, until_prints, until_rows,
 };
+use crate::standby_cluster::insert_rows;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Result<()> {
@@ -188,6 +189,29 @@ async fn session_timeouts_and_retired_libraries_do_not_matter() -> Result<()> {
     fs::remove_file(library)?;
     ensure!(ctl(&cluster, "backup prove").await?.contains("replayed to"));
     assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_a_rollback_discarded_can_be_recovered() -> Result<()> {
+    let cluster = with_backup(options(2)).await?;
+    let port = cluster.read_write("n1")?;
+    port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
+        .await?;
+    ctl(&cluster, "backup now --yes --kind full").await?;
+    insert_rows(&cluster, 3).await?;
+    port.run("SELECT pg_create_restore_point('discarded')")
+        .await?;
+    for line in [
+        "restore --to good",
+        "restore accept --yes",
+        "wait",
+        "backup check",
+    ] {
+        ctl(&cluster, line).await?;
+    }
+    assert_eq!(restored_rows(&cluster, "discarded --timeline 1").await?, 3);
     cluster.finish();
     Ok(())
 }
