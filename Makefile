@@ -176,7 +176,7 @@ chaos:
 campaign:
 	@scripts/install.sh test
 	$(BUILD) --bin pgha-campaign
-	@postgres=$$(scripts/postgres.sh 18) && tools=$$(scripts/postgres.sh forky) && \
+	@postgres=$$(scripts/postgres.sh 18) && tools=$$(scripts/postgres.sh sid) && \
 		$(if $(BIN),PGHA_BIN_DIR=$(abspath $(BIN))) $(BUILT)/pgha-campaign --seed $(SEED) \
 		--newer-postgres "$$postgres" --newer-tools "$${tools%/bin}/tools" \
 		$(MINUTES:%=--minutes %) $(JOBS:%=--jobs %) $(ONLY:%=--only %)

@@ -33,6 +33,9 @@ pub(crate) enum Feature {
     HeavyLoad,
     /// Two data sites, and a witness in a third.
     Sites,
+    NewerPgbackrest,
+    /// pgBackRest's `archive-async`.
+    AsyncArchiving,
 }
 
 const SYNC_MODES: [Feature; 3] = [Feature::Async, Feature::Sync, Feature::Strict];
@@ -41,7 +44,12 @@ impl Feature {
     /// Features that add a member or load are rarer, because they use the most processor time.
     const fn probability(self) -> f64 {
         match self {
-            Self::Async | Self::Sync | Self::Strict | Self::Sites => 0.0,
+            Self::Async
+            | Self::Sync
+            | Self::Strict
+            | Self::Sites
+            | Self::NewerPgbackrest
+            | Self::AsyncArchiving => 0.0,
             Self::Witness
             | Self::DelayedReplica
             | Self::PriorityZero
@@ -66,14 +74,18 @@ pub(crate) struct Features(pub(crate) BTreeSet<Feature>);
 impl Features {
     pub(crate) fn draw(seed: u64, rng: &mut impl Rng) -> Self {
         let mode = draw_sync_mode(rng);
-        let all = Feature::value_variants()
-            .iter()
-            .copied()
-            .filter(|it| *it != Feature::Sites);
         // Without the generator, so that the other seeds keep their plans.
-        let sites = (seed % 3 == 2).then_some(Feature::Sites);
-        let drawn = all.filter(|feature| rng.random_bool(feature.probability()));
-        Self(drawn.chain([mode]).chain(sites).collect())
+        let by_seed = [
+            (Feature::Sites, seed % 3 == 2),
+            (Feature::NewerPgbackrest, seed % 2 == 1),
+            (Feature::AsyncArchiving, seed % 4 >= 2),
+        ];
+        let is_on = |feature: &Feature| match by_seed.iter().find(|(it, _)| it == feature) {
+            Some((_, is_on)) => *is_on,
+            None => rng.random_bool(feature.probability()),
+        };
+        let drawn = Feature::value_variants().iter().copied().filter(is_on);
+        Self(drawn.chain([mode]).collect())
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::features::Feature;
 use crate::reports::{Event, Operation, PrimaryChange, SettingsVersion};
+use crate::restores;
 use crate::world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Each run of `doctor` makes every member start PostgreSQL on trial.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(5);
+const WINDOWS_INTERVAL: Duration = Duration::from_secs(15);
 const POLLS_PER_REFRESH: usize = 10;
 
 /// What pgha has reported. It keeps only the latest entries of each list, so they accumulate here.
@@ -74,6 +77,16 @@ pub(crate) async fn poll_doctor(world: &World<'_>) -> Infallible {
     loop {
         let _repeated_later = world.operator().current_findings().await;
         sleep(DOCTOR_INTERVAL).await;
+    }
+}
+
+/// Collects the recovery windows that pgha advertises.
+pub(crate) async fn poll_windows(world: &World<'_>) -> Infallible {
+    loop {
+        sleep(WINDOWS_INTERVAL).await;
+        if world.features.has(Feature::Backups) {
+            let _repeated_later = restores::windows(world).await;
+        }
     }
 }
 

@@ -78,26 +78,61 @@ pub(crate) async fn check_latest(world: &World<'_>, present: &Rows) -> Result<()
     Ok(())
 }
 
-/// The recovery windows that `backup list` advertises.
-async fn windows(world: &World<'_>) -> Result<Vec<Period>> {
+/// The timeline and the recovery windows that `backup list` advertises.
+pub(crate) async fn windows(world: &World<'_>) -> Result<(u64, Vec<Period>)> {
     let listed: Value = world.operator().query("backup list").await?;
     let time = |value: &Value| world.journal.clock.parse(value.as_str()?).ok();
-    // A backup from before the setup lacks the table and its tablespace.
-    let begin = world
-        .commit_times
-        .borrow()
-        .values()
-        .map(|it| it.from + Duration::from_secs(1))
-        .min()
-        .unwrap_or_default();
     let windows = listed["windows"].as_array().into_iter().flatten();
-    let windows = windows.filter_map(|it| {
-        Some(Period::new(
-            time(&it["from"])?.max(begin),
-            time(&it["until"])?,
-        ))
-    });
-    Ok(windows.filter(|it| it.from <= it.until).collect())
+    let windows =
+        windows.filter_map(|it| Some(Period::new(time(&it["from"])?, time(&it["until"])?)));
+    let windows: Vec<_> = windows.collect();
+    world.advertised.borrow_mut().extend(&windows);
+    Ok((
+        listed["windows"][0]["timeline"]
+            .as_u64()
+            .unwrap_or_default(),
+        windows,
+    ))
+}
+
+/// A restore that has been checked.
+pub(crate) struct Restored<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) rows: Rows,
+    /// The time and the timeline, as arguments.
+    target: String,
+}
+
+/// Checks that every time that was restorable still is. No seed lasts as long as the retention, and
+/// injected damage comes after all that was advertised.
+pub(crate) async fn check_still_restorable(
+    world: &World<'_>,
+    earlier: &Restored<'_>,
+) -> Result<()> {
+    let advertised = world.advertised.take();
+    wait::until("the earlier recovery windows", TIMEOUT, || async {
+        world.operator().insist("backup check").await?;
+        let (_, now) = windows(world).await?;
+        let is_kept = |old: &&Period| {
+            now.iter()
+                .any(|it| it.from <= old.from && old.until <= it.until)
+        };
+        let lost = advertised.iter().find(|it| !is_kept(it));
+        ensure!(
+            lost.is_none(),
+            "{lost:?} was restorable, but the windows are now {now:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    let (_, rows) = restore(world, &earlier.target).await?;
+    ensure!(
+        rows == earlier.rows,
+        "a restore to {} now has other rows",
+        earlier.target
+    );
+    world.journal.count("windows checked", advertised.len());
+    Ok(())
 }
 
 /// Restores to a random time in a recovery window, and compares the rows with their commit times.
@@ -106,21 +141,29 @@ pub(crate) async fn restore_random_time<'a>(
     world: &'a World<'_>,
     present: &Rows,
     rng: &mut impl Rng,
-) -> Result<(&'a Host, Rows)> {
-    let windows = wait::until("a recovery window", TIMEOUT, || async {
+) -> Result<Restored<'a>> {
+    // A backup from before the setup lacks the table.
+    let first_commit = world.commit_times.borrow().values().map(|it| it.from).min();
+    let begin = first_commit.unwrap_or_default() + Duration::from_secs(1);
+    let (timeline, windows) = wait::until("a recovery window", TIMEOUT, || async {
         world.operator().insist("backup check").await?;
-        Some(windows(world).await?)
-            .filter(|it| !it.is_empty())
-            .context("there is none")
+        let (timeline, mut windows) = windows(world).await?;
+        windows.retain(|it| begin <= it.until);
+        ensure!(!windows.is_empty(), "there is none");
+        Ok((timeline, windows))
     })
     .await?;
     let window = windows.choose(rng).context("no window")?;
+    let from = window.from.max(begin);
     let time = match rng.random_range(0..6) {
-        0 => window.from,
+        0 => from,
         1 => window.until,
-        _ => rng.random_range(window.from..=window.until),
+        _ => rng.random_range(from..=window.until),
     };
-    let target = format!("{:.6}", world.journal.clock.timestamp(time));
+    let target = format!(
+        "{:.6} --timeline {timeline}",
+        world.journal.clock.timestamp(time)
+    );
     let (host, restored) = restore(world, &target).await?;
     ensure!(
         restored.is_subset(present),
@@ -138,5 +181,9 @@ pub(crate) async fn restore_random_time<'a>(
         );
     }
     world.journal.count("restores checked", 1);
-    Ok((host, restored))
+    Ok(Restored {
+        host,
+        rows: restored,
+        target,
+    })
 }

@@ -125,6 +125,7 @@ async fn run_phases(
         ended = actions => journal.check("progress", ended),
         never = reported.poll(world) => match never {},
         never = monitor::poll_doctor(world) => match never {},
+        never = monitor::poll_windows(world) => match never {},
         never = monitor::supervise(world) => match never {},
     }
     clients.stop_writers(world).await?;
@@ -178,8 +179,11 @@ async fn run_disaster(world: &World<'_>, step: &Step) -> anyhow::Result<()> {
         world.features.has(Feature::Backups),
         &mut StdRng::seed_from_u64(!step.seed),
     );
+    let mut earlier = None;
     if has_backups {
-        restores::check_latest(world, &recovery::wait_converged(world).await?).await?;
+        let present = recovery::wait_converged(world).await?;
+        restores::check_latest(world, &present).await?;
+        earlier = Some(restores::restore_random_time(world, &present, rng).await?);
     }
     world.journal.log(step.action.name);
     world.is_recovering.set(false);
@@ -187,8 +191,9 @@ async fn run_disaster(world: &World<'_>, step: &Step) -> anyhow::Result<()> {
     recovery::wait_recovered(world).await?;
     restores::write_row(world, &world.hosts[0].port).await?;
     let present = recovery::wait_converged(world).await?;
-    if has_backups {
+    if let Some(earlier) = earlier {
         restores::check_latest(world, &present).await?;
+        restores::check_still_restorable(world, &earlier).await?;
         restores::restore_random_time(world, &present, rng).await?;
     }
     Ok(())

@@ -71,6 +71,8 @@ pub(crate) struct World<'a> {
     pub(crate) serial: Cell<u32>,
     /// When each row can have been committed. Filled once the writers have stopped.
     pub(crate) commit_times: RefCell<BTreeMap<(i32, i64), Period>>,
+    /// Every recovery window that `backup list` has shown.
+    pub(crate) advertised: RefCell<Vec<Period>>,
 }
 
 /// Exclusive use of something by one action, until it is dropped.

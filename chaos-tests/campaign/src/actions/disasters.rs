@@ -13,7 +13,7 @@ use super::actor::Actor;
 use super::faults;
 use crate::journal::Outcome;
 use crate::recovery::{wait_converged, wait_recovered};
-use crate::restores::{restore_random_time, write_row};
+use crate::restores::{Restored, restore_random_time, write_row};
 use crate::world::{TIMEOUT, World};
 
 /// Accepts a restore, and interrupts that. The cluster must have either all of it or none.
@@ -21,7 +21,11 @@ pub(super) async fn rollback(mut actor: Actor<'_>) -> Result<()> {
     let world = actor.world;
     write_row(world, &world.hosts[0].port).await?;
     let before = wait_converged(world).await?;
-    let (host, restored) = restore_random_time(world, &before, &mut actor.rng).await?;
+    let Restored {
+        host,
+        rows: restored,
+        ..
+    } = restore_random_time(world, &before, &mut actor.rng).await?;
     let mut other = if actor.chance(0.6) {
         actor.aimed_at(host)
     } else {
@@ -87,7 +91,7 @@ pub(super) async fn rollback(mut actor: Actor<'_>) -> Result<()> {
 }
 
 /// Cuts the power of all hosts, runs a script on their directories, and boots them.
-async fn while_off(world: &World<'_>, script: &str) -> Result<()> {
+pub(super) async fn while_off(world: &World<'_>, script: &str) -> Result<()> {
     let _claims: Vec<_> = world
         .hosts
         .iter()

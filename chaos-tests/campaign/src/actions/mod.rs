@@ -8,6 +8,7 @@ mod lasting;
 mod maintenance;
 mod membership;
 mod primary;
+mod repository;
 mod restarts;
 mod settings;
 mod triggers;
@@ -110,6 +111,8 @@ pub(crate) const LASTING: &[Action] = catalog! {
 /// A seed ends with one of these. They rewrite the history, so the other oracles run before.
 pub(crate) const DISASTERS: &[Action] = catalog! {
     2 "rollback" if Backups => disasters::rollback, "restore accept";
-    1 "snapshot-revert" if Backups => disasters::snapshot_revert;
+    2 "snapshot-revert" if Backups => disasters::snapshot_revert;
+    2 "damaged-file" if Backups => repository::damaged_file;
+    2 "cloned-hosts" if Backups => repository::cloned_hosts;
     4 "site-switch" if StandbyCluster => disasters::site_switch;
 };

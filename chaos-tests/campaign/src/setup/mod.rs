@@ -35,7 +35,7 @@ pub(crate) struct NewerPostgres {
     /// Binaries of a second PostgreSQL version, for the feature newer-postgres.
     #[arg(long, value_name = "DIR")]
     newer_postgres: Option<PathBuf>,
-    /// Directory with a pgBackRest that supports that version.
+    /// Directory with a pgBackRest that supports that version, also for newer-pgbackrest.
     #[arg(long, value_name = "DIR")]
     newer_tools: Option<PathBuf>,
 }
@@ -97,6 +97,7 @@ pub(crate) fn prepare<'a>(
         claims: RefCell::default(),
         serial: Cell::default(),
         commit_times: RefCell::default(),
+        advertised: RefCell::default(),
     };
     world.write_file(EDITOR, EDITOR_SCRIPT)?;
     create_dir(&world, "repository")?;
@@ -104,7 +105,11 @@ pub(crate) fn prepare<'a>(
     let mut members = std::mem::take(&mut world.cluster.get_mut().members);
     for (host, member) in world.hosts.iter().zip(&mut members) {
         configure(&world, host, member)?;
-        if let Some(tools) = newer.newer_tools.as_ref().filter(|_| is_newer) {
+        if is_newer || features.has(Feature::Backups) && features.has(Feature::NewerPgbackrest) {
+            let tools = newer
+                .newer_tools
+                .as_ref()
+                .context("this seed needs --newer-tools")?;
             let path = format!("{}:{}", tools.display(), std::env::var("PATH")?);
             member.environment.push(("PATH".to_owned(), path));
         }
@@ -162,7 +167,12 @@ fn configure(world: &World<'_>, host: &Host, member: &mut Member) -> anyhow::Res
             "--backup-repository",
             &world.root.join("repository").to_string_lossy(),
         );
-        member.set_flag("--backup-option", "compress-type=lz4");
+        let is_async = if features.has(Feature::AsyncArchiving) {
+            'y'
+        } else {
+            'n'
+        };
+        member.set_flag("--backup-option", &format!("archive-async={is_async}"));
         // The other members take base backups.
         if host.index.is_multiple_of(2) {
             member.set_flag("--backup-clone-min", "0");
