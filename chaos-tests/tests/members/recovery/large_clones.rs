@@ -95,6 +95,18 @@ async fn clone(cluster: &mut Cluster, interrupt_every: Option<u64>) -> Result<u6
     Ok(bytes)
 }
 
+async fn clone_in_place(cluster: &Cluster) -> Result<u64> {
+    let (before, began) = (received(cluster)?, Instant::now());
+    run_long(cluster, &format!("reinit {REPLICA} --in-place --yes")).await?;
+    let bytes = received(cluster)? - before;
+    println!(
+        "in place with {} in {:.0?}",
+        human_bytes(bytes),
+        began.elapsed()
+    );
+    Ok(bytes)
+}
+
 async fn check_data(cluster: &Cluster, tables: u64) -> Result<()> {
     run_long(cluster, &format!("verify {REPLICA}")).await?;
     let (primary, replica) = (
@@ -167,14 +179,11 @@ async fn interruptions_and_unchanged_files_cost_little() -> Result<()> {
         .run(&["reinit", REPLICA, "--yes"])
         .await?
         .assert_refused(1, &["reinit --in-place"])?;
-    let (before, began) = (received(&cluster)?, Instant::now());
-    run_long(&cluster, &format!("reinit {REPLICA} --in-place --yes")).await?;
-    let in_place = received(&cluster)? - before;
-    println!(
-        "in place with {} in {:.0?}",
-        human_bytes(in_place),
-        began.elapsed()
-    );
+    let in_place = clone_in_place(&cluster).await?;
+    run_long(&cluster, "switchover --yes --to n2").await?;
+    run_long(&cluster, "backup now --yes --kind full").await?;
+    println!("from the backup of a member that it was not cloned from:");
+    clone_in_place(&cluster).await?;
     check_data(&cluster, tables).await?;
     assert!(interrupted * 10 <= undisturbed * 12 && in_place * 20 < undisturbed);
     cluster.finish();
