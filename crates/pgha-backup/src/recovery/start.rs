@@ -11,7 +11,7 @@ use pgha_pgbackrest::{Backup, Pgbackrest, Target};
 
 use crate::repository::archive::{Archive, Listing};
 use crate::repository::damage::Damage;
-use crate::repository::ownership::record::{FILE, OwnerRecord};
+use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::repository::timeline::TimelineHistory;
 use crate::time;
 
@@ -303,7 +303,7 @@ mod tests {
     use pgha_data::timeline::Ancestor;
 
     use super::*;
-    use crate::repository::ownership::record::Branch;
+    use crate::repository::owner_file::Branch;
 
     fn backup(label: &str, timeline: u32, end: u64) -> Backup {
         Backup {

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::repository::cluster_file::{self, ClusterFile};
-use crate::repository::ownership::record::{self, OwnerRecord};
+use crate::repository::owner_file::{self, OwnerRecord};
 use compare::{RELEASES, difference, fixtures};
 
 #[path = "../../../../fixtures/compare.rs"]
@@ -22,6 +22,6 @@ fn assert_read_unchanged<T: DeserializeOwned + Serialize>(name: &str) {
 
 #[test]
 fn the_owner_and_the_cluster_are_known() {
-    assert_read_unchanged::<OwnerRecord>(record::FILE);
+    assert_read_unchanged::<OwnerRecord>(owner_file::FILE);
     assert_read_unchanged::<ClusterFile>(cluster_file::FILE);
 }

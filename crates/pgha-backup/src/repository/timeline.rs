@@ -10,7 +10,7 @@ use pgha_data::timeline::Ancestor;
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::RENAMED;
 
-use crate::repository::ownership::record::OwnerRecord;
+use crate::repository::owner_file::OwnerRecord;
 
 /// The timeline with which the name of a segment or a directory begins.
 pub(crate) fn timeline_in(name: &str) -> Option<TimelineId> {
@@ -157,7 +157,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::repository::ownership::record::Branch;
+    use crate::repository::owner_file::Branch;
 
     fn name(timeline: u32, number: u32) -> String {
         format!("{timeline:08X}00000000{number:08X}")

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::conf::conf;
 use crate::repository::archive::Archive;
-use crate::repository::ownership::record::{FILE, OwnerRecord};
+use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::repository::ownership::{update_record, wait_until_archiving};
 use crate::repository::windows;
 use crate::requests::run_on;

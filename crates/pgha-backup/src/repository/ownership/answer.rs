@@ -7,8 +7,8 @@ use pgha_node::context::{Event, Joined, Node};
 use pgha_runtime::tick;
 
 use super::policy::POLL_INTERVAL;
-use super::record::{FILE, OwnerRecord};
 use crate::repository::archive::Archive;
+use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::{Backups, REPOSITORY_TIMEOUT};
 
 pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {

@@ -3,7 +3,6 @@
 
 pub(crate) mod answer;
 mod policy;
-pub(crate) mod record;
 mod task;
 mod tokens;
 

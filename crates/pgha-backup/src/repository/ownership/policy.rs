@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::{ClusterState, Lsn, TimelineId};
 
-use super::record::OwnerRecord;
+use crate::repository::owner_file::OwnerRecord;
 
 /// How often the owner looks for a question.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::answer::REFUSED;
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
-use super::record::{Branch, FILE, OwnerRecord};
 use crate::repository::archive::{Archive, Listing};
+use crate::repository::owner_file::{Branch, FILE, OwnerRecord};
 use crate::{Backups, now, primary_state, sql};
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(1);
