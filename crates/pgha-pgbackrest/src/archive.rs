@@ -7,6 +7,7 @@
 //! promoted server would archive a timeline that no member continues, and a restore would follow
 //! it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::fs::symlink;
@@ -25,6 +26,7 @@ const FAILING: &str = "failing";
 const REPOSITORY: &str = "repository";
 const TIMELINE: &str = "timeline";
 const FIRST_TIMELINE: &str = "first_timeline";
+const AHEAD: &str = "ahead";
 const CONFLICT: &str = "conflict";
 const FREE_SPACE: &str = "room";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -172,10 +174,14 @@ impl ArchiveCommand {
                 eprintln!("could not archive {name}: {why}");
                 let since = failing_since(&self.directory).map_or_else(now, |(since, _)| since);
                 write_state(&self.directory.join(FAILING), &format!("{since}\n{why}"));
+                if has_reached_first_repository(&why) {
+                    self.push_ahead(is_taken);
+                }
                 return Outcome::Retry;
             }
         }
         let _ = fs::remove_file(self.directory.join(FAILING));
+        let _ = fs::remove_file(self.directory.join(AHEAD));
         if name.len() == SEGMENT_CHARS && !is_renamed {
             let _ = fs::remove_file(self.directory.join(CONFLICT));
             record_archived(&self.directory, name);
@@ -193,6 +199,21 @@ impl ArchiveCommand {
             let timeline = other.strip_suffix(".history");
             timeline.is_some_and(|timeline| Some(timeline) > name.get(..TIMELINE_CHARS))
         })
+    }
+
+    /// While another repository is down, PostgreSQL offers the same file again and again. This sends
+    /// the later ones to the first repository, which pgBackRest no longer does since version 2.59.
+    fn push_ahead(&self, is_taken: impl Fn(&str) -> bool) {
+        let (path, until) = (self.directory.join(AHEAD), Instant::now() + WAIT_TIMEOUT);
+        let sent = fs::read_to_string(&path).unwrap_or_default();
+        let is_due = |it: &String| *it > sent && !is_taken(it) && self.is_on_cluster_timeline(it);
+        let names: BTreeSet<_> = waiting_names(&self.data_dir).filter(is_due).collect();
+        for name in names.iter().take_while(|_| Instant::now() < until) {
+            match self.push(&self.data_dir.join("pg_wal").join(name), true) {
+                Err((_, why)) if has_reached_first_repository(&why) => write_state(&path, name),
+                _ => return,
+            }
+        }
     }
 
     fn push_as(&self, name: &str) -> Result<Option<()>, (i32, String)> {
@@ -264,6 +285,11 @@ impl ArchiveCommand {
         let failure = parse_failure(&stderr, status.code());
         Err((failure.code.unwrap_or_default(), failure.text))
     }
+}
+
+/// Whether a push failed only in other repositories.
+fn has_reached_first_repository(why: &str) -> bool {
+    why.contains("; repo") && !why.contains("; repo1:")
 }
 
 fn kill_and_wait(child: &mut Child) {

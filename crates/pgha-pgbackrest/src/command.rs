@@ -392,7 +392,12 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
     // The underlying errors are listed between the error and its first hint.
     let hint = lines.find_map(|line| line.strip_prefix("HINT: "));
     let text = reason(text);
-    let text = text.trim_end_matches(':');
+    // `archive-push` and `archive-get` list a cause for each repository.
+    let is_cause = |line: &&str| line.starts_with("repo") && line.get(5..6) == Some(":");
+    let causes = log.lines().map(str::trim).filter(is_cause);
+    let text = causes.fold(text.trim_end_matches(':').to_owned(), |text, it| {
+        format!("{text}; {it}")
+    });
     let code = number.parse().ok().or(code);
     let advice = match code {
         Some(NOT_EMPTY) => Some("move them away"),
@@ -401,7 +406,7 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
     };
     Failure {
         code,
-        text: advice.map_or_else(|| text.to_owned(), |advice| format!("{text} ({advice})")),
+        text: advice.map_or_else(|| text.clone(), |advice| format!("{text} ({advice})")),
         // `archive-get` has one code for all errors, and lists the cause for each repository.
         is_corruption: code.is_some_and(|it| CORRUPT.contains(&it))
             || log.contains("[FormatError]"),
