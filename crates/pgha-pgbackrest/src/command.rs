@@ -20,6 +20,8 @@ const MISSING: i32 = 1;
 const NOT_EMPTY: i32 = 40;
 /// pgBackRest's exit codes for a wrong checksum, and for a file that it cannot decompress.
 const CORRUPT: [i32; 2] = [26, 29];
+/// pgBackRest's exit code for a file that it cannot decrypt.
+const CRYPTO: i32 = 95;
 /// pgBackRest's exit code for a file that should exist.
 const FILE_MISSING: i32 = 55;
 const STDERR_BYTES_MAX: u64 = 16 << 10;
@@ -370,7 +372,10 @@ fn parse_log_line(line: &str) -> ToolOutput {
 
 /// Extracts the first error and its first hint from pgBackRest's output.
 pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
-    if is_wrong_cipher_key(log) {
+    // A wrong key already fails on the info files.
+    let is_undecryptable =
+        (code == Some(CRYPTO) || log.contains("[CryptoError]")) && !log.contains("info file");
+    if is_wrong_cipher_key(log) && !is_undecryptable {
         return Failure {
             code,
             ..Failure::new(WRONG_CIPHER_KEY)
@@ -409,6 +414,7 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
         text: advice.map_or_else(|| text.clone(), |advice| format!("{text} ({advice})")),
         // `archive-get` has one code for all errors, and lists the cause for each repository.
         is_corruption: code.is_some_and(|it| CORRUPT.contains(&it))
+            || is_undecryptable
             || log.contains("[FormatError]"),
     }
 }
@@ -483,6 +489,11 @@ mod tests {
         let get = "ERROR: [042]: unable to get 000000010000000000000001:\n  repo1: 15-1/x.lz4";
         for (cause, expected) in [
             ("[FormatError] unexpected eof", true),
+            ("[CryptoError] cipher header invalid", true),
+            (
+                "[CryptoError] unable to load info file 'archive.info'",
+                false,
+            ),
             ("[FileReadError] timeout", false),
         ] {
             let found = parse_failure(&format!("{get} {cause}"), Some(42));
