@@ -144,7 +144,7 @@ struct BackupState {
     scan_error: Option<(i64, String)>,
     /// The last problem that a scan found, and when it first did.
     last_gap: Option<(String, Instant)>,
-    /// The version of the settings, and the modification time of `pgha.conf`, at the last poll.
+    /// The version of the settings, and when `pgha.conf` or the tablespaces changed, at the last poll.
     configuration: (u64, Option<SystemTime>),
 }
 

@@ -3,7 +3,7 @@
 //! old data stays intact until the clone is complete, and only the data directory has to be
 //! swapped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
@@ -173,13 +173,42 @@ fn make_in(home: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-/// The targets of the tablespace links; empty if this is not a data directory.
-fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(data_dir.join("pg_tblspc"))
+/// The locations of a data directory's tablespaces, by OID.
+pub fn locations(data_dir: &Path) -> BTreeMap<u32, PathBuf> {
+    let links = fs::read_dir(data_dir.join("pg_tblspc"));
+    let read = |link: fs::DirEntry| {
+        Some((
+            link.file_name().to_str()?.parse().ok()?,
+            fs::read_link(link.path()).ok()?,
+        ))
+    };
+    links
         .into_iter()
-        .flatten();
-    let targets = entries.flatten().map(|entry| fs::read_link(entry.path()));
-    targets.flatten().collect()
+        .flatten()
+        .flatten()
+        .filter_map(read)
+        .collect()
+}
+
+fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
+    locations(data_dir).into_values().collect()
+}
+
+/// Creates the location of a tablespace that replay will add. Fails if it has files of this version,
+/// which replay would overwrite.
+pub fn claim(location: &Path, major: u32) -> Result<(), FileError> {
+    fs::create_dir_all(location).at("create tablespace directory", location)?;
+    let prefix = format!("PG_{major}_");
+    match names_in(location)?
+        .iter()
+        .find(|it| it.to_string_lossy().starts_with(&prefix))
+    {
+        Some(name) => Err(io::Error::other(
+            "it exists, and a restore never overwrites data: move it aside",
+        ))
+        .at("restore a tablespace to", &location.join(name)),
+        None => Ok(()),
+    }
 }
 
 /// Removes the files of this major version from every linked tablespace, wherever it is. Only for

@@ -2,8 +2,10 @@
 //! new tablespaces. `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +54,17 @@ pub struct TimedRecord {
     pub micros: i64,
     /// Whether the record is a commit or a rollback.
     pub ends_transaction: bool,
+}
+
+/// A record that creates a tablespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewTablespace {
+    /// Where it begins.
+    pub at: Lsn,
+    /// The tablespace's OID.
+    pub oid: u32,
+    /// Its directory.
+    pub location: PathBuf,
 }
 
 /// A set of consecutive WAL segments.
@@ -114,24 +127,23 @@ impl WalFiles {
         found
     }
 
-    /// Finds the creations of tablespaces in a segment, and returns their positions and OIDs. Makes
-    /// them no-ops, or undoes that with `is_replayed`, in a copy of the segment at `copy_of(number)`.
+    /// Finds the creations of tablespaces in a segment. Makes them no-ops,
+    /// or undoes that with `is_replayed`, in a copy of the segment at `copy_of(number)`.
     pub fn rewrite_tablespace_creations(
         &self,
         number: u64,
         is_replayed: bool,
         copy_of: impl Fn(u64) -> PathBuf,
-    ) -> io::Result<Vec<(Lsn, u32)>> {
+    ) -> io::Result<Vec<NewTablespace>> {
         // The padding tells these no-ops from others.
         let (creation, no_op) = ([CREATE, TABLESPACE, 0], [NOOP, XLOG, TABLESPACE]);
         let wanted = if is_replayed { creation } else { no_op };
         let (mut found, mut changes) = (Vec::new(), Vec::new());
         self.visit_segment(number, |record| {
             let own = [record.info, record.kind, record.head[TYPE_OFFSET + 2]];
-            let data = record.data().filter(|_| own == creation || own == no_op);
-            // An in-place tablespace has an empty path, and stays inside the data directory.
-            if let Some((oid, [1..=u8::MAX, ..])) = data.and_then(<[u8]>::split_first_chunk) {
-                found.push((Lsn(record.at), u32::from_ne_bytes(*oid)));
+            let is_creation = own == creation || own == no_op;
+            if let Some(new) = is_creation.then(|| self.new_tablespace(record)).flatten() {
+                found.push(new);
                 changes.extend((own != wanted).then(|| (record.at, record.retyped(wanted))));
             }
         });
@@ -147,6 +159,25 @@ impl WalFiles {
                 .write_all_at(&bytes, at % self.segment_bytes)?;
         }
         Ok(found)
+    }
+
+    /// `None` for an in-place tablespace, which has no path and stays inside the data directory.
+    fn new_tablespace(&self, record: &Record) -> Option<NewTablespace> {
+        let length = u32::from_ne_bytes(*record.head.first_chunk()?);
+        let mut bytes = vec![0; usize::try_from(WAL_PAGE_BYTES.min(length.into())).ok()?];
+        self.read(record.at, &mut bytes)?;
+        let (oid, path) = bytes
+            .get(HEAD_BYTES - record.data()?.len()..)?
+            .split_first_chunk()?;
+        let path = path
+            .split(|byte| *byte == 0)
+            .next()
+            .filter(|it| !it.is_empty())?;
+        Some(NewTablespace {
+            at: Lsn(record.at),
+            oid: u32::from_ne_bytes(*oid),
+            location: OsStr::from_bytes(path).into(),
+        })
     }
 
     /// Visits each record of a segment. Returns false if part of it could not be parsed.

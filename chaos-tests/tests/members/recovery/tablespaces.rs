@@ -68,7 +68,22 @@ async fn a_tablespace_that_the_backup_lacks_is_restored_beside_the_live_one() ->
     ensure!(space.join("pgha-copy-1") == location, "{location}");
 
     // The first segment of the new timeline has the rewritten record.
-    let mut copy = prepare_copy(&cluster)?;
+    let (taken, mut copy) = (prepare_copy(&cluster)?, prepare_copy(&cluster)?);
+    let files = space.join(format!(
+        "PG_{}_1",
+        fs::read_to_string(
+            cluster
+                .member(&primary)?
+                .postgres_directory()
+                .join("PG_VERSION")
+        )?
+        .trim()
+    ));
+    fs::create_dir(&files)?;
+    let refusal = format!("{:?}", restore_from(&taken, "latest"));
+    ensure!(refusal.contains("never overwrites data"), "{refusal}");
+    taken.finish();
+    fs::remove_dir_all(&space)?;
     restore_from(&copy, "latest")?;
     boot(&mut copy).await?;
     until_rows(&copy, "notes", 100).await?;

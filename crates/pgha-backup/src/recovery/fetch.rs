@@ -102,9 +102,6 @@ impl Recovery {
             .into());
         }
         let mut arguments = vec![format!("--pg1-path={}", self.data_dir.display())];
-        for (oid, location) in self.create_locations(start).await? {
-            arguments.push(format!("--tablespace-map={oid}={}", location.display()));
-        }
         arguments.push(format!("--set={label}"));
         // pgBackRest 2.55 and later would demand a backup in the history of the newest timeline.
         // PostgreSQL gets the real target when it starts.
@@ -127,15 +124,16 @@ impl Recovery {
             start.backup.bytes >> 20
         ));
         let mut last_progress = Instant::now();
-        let ran = self.tool.run("restore", &arguments, |output| match output {
+        let on_output = |output| match output {
             ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
                 last_progress = Instant::now();
                 on_progress(format!("{percent:.0}% copied"));
             }
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
-        });
-        let restored = ran.await;
+        };
+        arguments.extend(self.map_tablespaces(start).await?);
+        let restored = self.tool.run("restore", &arguments, on_output).await;
         self.record_outcome(start, &restored).await;
         restored?;
         match self

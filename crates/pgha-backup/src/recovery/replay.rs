@@ -99,7 +99,7 @@ impl Recovery {
                     let directory = missing_directory(&why).filter(|it| missing.insert(it.clone()));
                     match directory {
                         None => return Err(self.explain(start, why).await),
-                        // A tablespace that has been dropped since.
+                        // A tablespace that the primary has not noticed.
                         Some(_) if self.beside.is_some() => {
                             self.prepare_tablespaces(start, point, true, on_progress)
                                 .await?;

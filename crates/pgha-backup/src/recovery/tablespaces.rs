@@ -5,42 +5,26 @@
 //! is a no-op. A rollback can carry that copy into the archive, as the first segment of its timeline,
 //! so a restore on another host undoes the change there.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use pgha_core::Lsn;
-use pgha_data::tablespaces;
+use pgha_data::tablespaces::{self, locations};
+use pgha_data::wal_records::NewTablespace;
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
+use pgha_pgbackrest::CLOCK_SKEW_SECONDS;
 use tokio::time::Instant;
 
 use crate::REPOSITORY_TIMEOUT;
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::ResolvedTarget;
 use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery};
+use crate::repository::cluster_file::{self, ClusterFile};
 use crate::repository::wal::{ArchivedWal, Wal as _};
 
 /// In the name of the directory for tablespaces, next to the restored data.
 pub(crate) const TABLESPACES: &str = ".tablespaces-";
-
-/// The locations of a data directory's tablespaces, by OID.
-fn locations(data_dir: &Path) -> BTreeMap<u32, PathBuf> {
-    let links = fs::read_dir(data_dir.join("pg_tblspc"));
-    let read = |link: fs::DirEntry| {
-        Some((
-            link.file_name().to_str()?.parse().ok()?,
-            fs::read_link(link.path()).ok()?,
-        ))
-    };
-    links
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(read)
-        .collect()
-}
 
 impl Recovery {
     /// The directory with the segments that replace those of the repository.
@@ -48,34 +32,49 @@ impl Recovery {
         self.tool.directory.join("rewritten")
     }
 
-    /// Creates a location for each tablespace of the backup.
-    pub(super) async fn create_locations(
+    /// Creates a location for each tablespace of the backup, and returns pgBackRest's options for them.
+    pub(super) async fn map_tablespaces(
         &self,
         start: &RestoreStart,
-    ) -> Result<BTreeMap<u32, PathBuf>, String> {
+    ) -> Result<Vec<String>, String> {
         if self.beside.is_none() {
-            return Ok(BTreeMap::new());
+            return Ok(Vec::new());
         }
         let in_backup = self
             .tool
             .tablespaces(&start.backup.label, REPOSITORY_TIMEOUT)
-            .await?;
-        let create = |oid| Ok((oid, self.create_location(start, oid)?));
-        in_backup.into_keys().map(create).collect()
+            .await;
+        // If the list cannot be read, the restore tells why. None may end up in its original location.
+        let mut options = vec![format!(
+            "--tablespace-map-all={}",
+            self.unused_dir().display()
+        )];
+        for oid in in_backup.unwrap_or_default().into_keys() {
+            options.push(format!(
+                "--tablespace-map={oid}={}",
+                self.create_location(start, oid)?.display()
+            ));
+        }
+        Ok(options)
+    }
+
+    /// A directory for tablespaces next to the data. An earlier one may be in use, if its data replaced
+    /// a member's.
+    fn unused_dir(&self) -> PathBuf {
+        let name = |number: u32| {
+            let mut name = self.data_dir.clone().into_os_string();
+            name.push(format!("{TABLESPACES}{number}"));
+            PathBuf::from(name)
+        };
+        (1..)
+            .map(name)
+            .find(|it| !it.exists())
+            .unwrap_or_else(|| name(0))
     }
 
     /// Data that may replace the member's goes to the tablespace's own disk, if all of it would fit.
     fn create_location(&self, start: &RestoreStart, oid: u32) -> Result<PathBuf, String> {
-        let name = |number: u32| {
-            let mut name = self.data_dir.clone().into_os_string();
-            name.push(format!("{TABLESPACES}{number}"));
-            PathBuf::from(name).join(oid.to_string())
-        };
-        // An earlier one may be in use, if its data replaced a member's.
-        let elsewhere = (1..)
-            .map(name)
-            .find(|it| !it.exists())
-            .unwrap_or_else(|| name(0));
+        let elsewhere = self.unused_dir().join(oid.to_string());
         let live = self
             .beside
             .as_deref()
@@ -110,7 +109,7 @@ impl Recovery {
     }
 
     /// Prepares the tablespaces that replay creates. Reading all WAL twice is slow, so that happens
-    /// only if this host has a tablespace that the backup lacks, or with `reads_all`.
+    /// only if one may be newer than the backup, or with `reads_all`.
     pub(super) async fn prepare_tablespaces(
         &self,
         start: &RestoreStart,
@@ -118,38 +117,41 @@ impl Recovery {
         reads_all: bool,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(), String> {
-        let mut wal = self.open_wal(start, on_progress).await?;
-        let (bytes, backup) = (wal.segment_bytes, &start.backup);
-        let Some(live) = self.beside.as_deref().map(locations) else {
-            let forks = start.history.forks().filter(|it| *it > backup.start);
-            for number in forks.map(|it| it.0 / bytes).collect::<BTreeSet<_>>() {
-                self.rewrite(&mut wal, start, number - 1..=number, on_progress)
-                    .await?;
-            }
+        let (backup, restored) = (&start.backup, locations(&self.data_dir));
+        let (stored, _): (ClusterFile, _) =
+            start.archive.load_or_default(cluster_file::FILE).await?;
+        let live = self.beside.as_deref().map(locations).unwrap_or_default();
+        let reads_all = reads_all
+            || stored.tablespace_created_at >= Some(backup.started - CLOCK_SKEW_SECONDS)
+            || live.keys().any(|oid| !restored.contains_key(oid));
+        // Without `reads_all`, one may still have been created during the backup.
+        if !reads_all && (restored.is_empty() || self.beside.is_none()) {
             return Ok(());
-        };
-        let (restored, reached) = (
-            locations(&self.data_dir),
-            point.must_reach.unwrap_or(backup.end),
-        );
-        let last = match reads_all || live.keys().any(|oid| !restored.contains_key(oid)) {
-            true => point.last_segment.unwrap_or(reached.0 / bytes) + 1,
-            // One may have been created during the backup.
-            false if !restored.is_empty() => backup.end.0 / bytes,
-            false => return Ok(()),
+        }
+        let mut wal = self.open_wal(start, on_progress).await?;
+        let (bytes, reached) = (wal.segment_bytes, point.must_reach.unwrap_or(backup.end));
+        let last = match reads_all {
+            true => point.last_segment.unwrap_or(reached.0 / bytes),
+            false => backup.end.0 / bytes,
         };
         let created = self
             .rewrite(&mut wal, start, backup.start.0 / bytes..=last, on_progress)
             .await?;
-        for (at, oid) in created {
-            if at <= reached && !restored.contains_key(&oid) {
-                let (major, location) = (
-                    self.installation.version.major,
-                    self.create_location(start, oid)?,
-                );
-                tablespaces::link(&self.data_dir, major, oid, &location)
-                    .map_err(|error| error.to_string())?;
-            }
+        let major = self.installation.version.major;
+        for new in created
+            .iter()
+            .filter(|it| it.at <= reached && !restored.contains_key(&it.oid))
+        {
+            let prepared = match self.beside {
+                Some(_) => tablespaces::link(
+                    &self.data_dir,
+                    major,
+                    new.oid,
+                    &self.create_location(start, new.oid)?,
+                ),
+                None => tablespaces::claim(&new.location, major),
+            };
+            prepared.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
@@ -161,7 +163,7 @@ impl Recovery {
         start: &RestoreStart,
         segments: RangeInclusive<u64>,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<Vec<(Lsn, u32)>, String> {
+    ) -> Result<Vec<NewTablespace>, String> {
         let (directory, bytes) = (self.rewritten_wal_dir(), wal.segment_bytes);
         let failed = |error| format!("could not write in {}: {error}", directory.display());
         fs::create_dir_all(&directory).map_err(failed)?;

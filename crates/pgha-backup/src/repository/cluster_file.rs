@@ -1,18 +1,19 @@
 //! The file in the repository from which `pgha restore` rebuilds the cluster around the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgha_data::tablespaces::locations;
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use serde::{Deserialize, Serialize};
 
 use crate::repository::archive::Archive;
 use crate::repository::stored_settings::StoredSettings;
-use crate::{Backups, primary_state};
+use crate::{Backups, now, primary_state};
 
 pub(crate) const FILE: &str = "pgha-cluster.json";
 pub(crate) const LIBRARIES: &str = "shared_preload_libraries";
@@ -26,6 +27,12 @@ pub(crate) struct ClusterFile {
     pub(crate) tags: BTreeMap<String, BTreeMap<String, String>>,
     /// The primary's `shared_preload_libraries`, wherever they were set.
     pub(crate) libraries: Option<String>,
+    /// The OIDs of the tablespaces.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    tablespaces: BTreeSet<u32>,
+    /// When a primary last noticed a new one, in Unix seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tablespace_created_at: Option<i64>,
     /// Any control file of the cluster, in Base64.
     control: String,
 }
@@ -49,7 +56,11 @@ pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> 
                 .collect::<BTreeMap<_, _>>(),
         )
     });
+    let tablespaces: BTreeSet<_> = locations(&server.layout.data_dir).into_keys().collect();
+    let is_new = !tablespaces.is_subset(&stored.tablespaces);
     let mut file = ClusterFile {
+        tablespace_created_at: is_new.then(now).or(stored.tablespace_created_at),
+        tablespaces,
         settings: StoredSettings::of(&view.state.settings),
         tags: tags.filter(|(_, tags)| !tags.is_empty()).collect(),
         libraries: configured_libraries(server),

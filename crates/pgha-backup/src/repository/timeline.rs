@@ -91,9 +91,12 @@ impl TimelineHistory {
         self.foreign.iter().map(case).collect()
     }
 
-    /// The positions at which the history moves to another timeline.
-    pub(crate) fn forks(&self) -> impl Iterator<Item = Lsn> {
-        self.ancestors.iter().map(|it| it.switch)
+    /// Where the last timeline begins.
+    pub(crate) fn last_fork(&self) -> Lsn {
+        self.ancestors
+            .last()
+            .map(|it| it.switch)
+            .unwrap_or_default()
     }
 
     /// Where the history leaves an ancestor.

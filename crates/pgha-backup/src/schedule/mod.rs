@@ -69,16 +69,18 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         backups.claim_due.notify_one();
     }
     if is_primary {
-        // The stored libraries come from this file, which is written some time after the settings change.
-        let written = node.server.as_ref().and_then(|it| {
-            it.layout
+        // The stored libraries come from the first, which is written some time after the settings change.
+        let modified = |name| {
+            node.config
+                .postgres
                 .data_dir
-                .join(INCLUDE_FILE)
+                .join(name)
                 .metadata()
                 .ok()?
                 .modified()
                 .ok()
-        });
+        };
+        let written = modified(INCLUDE_FILE).max(modified("pg_tblspc"));
         let configuration = (view.state.settings.version, written);
         let mut known = backups.state();
         if let Archiving::On(timeline) = known.archiving
