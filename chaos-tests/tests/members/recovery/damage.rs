@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::{
     ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows, with_backup,
 };
+use crate::helpers::until_value;
 use crate::standby_cluster::insert_rows;
 
 /// Changes the size of the repository's files that match `pattern`.
@@ -65,6 +66,26 @@ async fn every_target_before_a_corrupt_wal_file_is_reached() -> Result<()> {
     let (_, advice) = refusal.split_once("`--to ").context("no target")?;
     let (target, _) = advice.split_once('`').context("no target")?;
     assert_eq!(restored_rows(&cluster, target).await?, 102);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_last_wal_file_is_not_taken_for_the_end() -> Result<()> {
+    let mut cluster = with_backup(options(1)).await?;
+    let switch = "SELECT pg_walfile_name(pg_switch_wal())";
+    let segment: String = cluster.direct("n1")?.value(switch).await?;
+    let is_archived = format!("SELECT last_archived_wal = '{segment}' FROM pg_stat_archiver");
+    until_value(&cluster.direct("n1")?, &is_archived, &true).await?;
+    power_off(&mut cluster)?;
+    resize(&cluster, &format!("*/{segment}-*"), "0")?;
+    let copy = prepare_copy(&cluster)?;
+    let refusal = format!("{:?}", restore_from(&copy, "latest"));
+    ensure!(
+        refusal.contains(&format!("{segment} is corrupt")),
+        "{refusal}"
+    );
+    copy.finish();
     cluster.finish();
     Ok(())
 }

@@ -5,6 +5,8 @@
 //! therefore stops after the last transaction that ended by the target time. Only a later record
 //! proves that the time was passed and that nothing before it is missing.
 
+use std::fs;
+
 use jiff::Timestamp;
 use pgha_core::Lsn;
 use pgha_data::{TimedRecord, segment_number};
@@ -95,8 +97,7 @@ pub(crate) async fn find(
         check_continuous(files, start, last.at).await?;
     }
     if !found.has_later_record {
-        let newest = start.newest_wal_file.as_deref();
-        if newest.and_then(|name| segment_number(name, files.segment_bytes)) >= Some(found.end) {
+        if is_gap(files, start, found.end).await? {
             return Err(gap_error(files, start, found.end).await);
         }
         if let Some(time) = time {
@@ -201,6 +202,37 @@ pub(crate) async fn check_continuous(
         }
         next += 1;
     }
+}
+
+/// Whether the unreadable segment `end` is damage, rather than the end of the WAL.
+async fn is_gap(files: &ArchivedWal, start: &RestoreStart, end: u64) -> Result<bool, String> {
+    let (bytes, history) = (files.segment_bytes, &start.history);
+    let more = files
+        .more_wal
+        .iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
+    let more = more.map(|file| file.file_name().to_string_lossy().replace(".partial", ""));
+    let is_later = |name: String| {
+        segment_number(&name, bytes)
+            .is_some_and(|it| it >= end && history.segment_name(it, bytes) == name)
+    };
+    if files.is_corrupt(end) || more.chain(start.newest_wal_file.clone()).any(is_later) {
+        return Ok(true);
+    }
+    // The last timeline may have no segment yet.
+    let mut index = SegmentIndex::default();
+    for number in end..history.last_fork().0 / bytes {
+        if index
+            .first_missing(&start.archive, history, number, bytes)
+            .await?
+            > number
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Names a segment that cannot be read, and the last target before it.
