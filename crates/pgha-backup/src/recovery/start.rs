@@ -232,6 +232,9 @@ fn candidates(
                 .map(|(timeline, _)| *timeline),
         );
     }
+    if owner.timeline < highest && written.contains_key(&owner.timeline) {
+        found.insert(owner.timeline);
+    }
     if !found.is_empty() {
         found.insert(highest.max(owner.start()));
     }
@@ -342,6 +345,14 @@ mod tests {
             [1, 2]
         );
         assert!(choice(&none, &[(1, 102), (2, 100)], &Target::Latest, true).is_empty());
+        let owner = OwnerRecord {
+            timeline: TimelineId(1),
+            ..none
+        };
+        assert_eq!(
+            choice(&owner, &[(1, 100), (2, 900)], &Target::Latest, true),
+            [1, 2]
+        );
     }
 
     #[test]
