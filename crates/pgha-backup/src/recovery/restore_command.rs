@@ -15,22 +15,20 @@ impl Recovery {
             quoted(Path::new(&self.tool.stanza)),
             quoted(&self.data_dir),
         );
-        let mut sources = Vec::new();
-        if matches!(self.purpose, Purpose::Clone | Purpose::CatchUp) {
-            // At a timeline switch, two prefetching processes can race for the lock, and the loser's
-            // file never arrives. It is then fetched directly.
-            let processes = self.process_max.as_deref().unwrap_or_default();
-            sources.push(format!(
-                "{get} --archive-async --archive-timeout=5 {processes}"
-            ));
-            sources.push(format!("{get} --no-archive-async"));
-        } else {
-            let rewritten = quoted(&self.rewritten_wal_dir());
+        let first = match self.purpose {
+            Purpose::Clone | Purpose::CatchUp => {
+                let processes = self.process_max.as_deref().unwrap_or_default();
+                format!("{get} --archive-async --archive-timeout=5 {processes}")
+            }
             // A failed copy must not lead on to the original segment.
-            sources.push(format!(
-                "[ ! -e {rewritten}/%f ] || exec cp {rewritten}/%f \"%p\"; {get}"
-            ));
-        }
+            _ => {
+                let rewritten = quoted(&self.rewritten_wal_dir());
+                format!("[ ! -e {rewritten}/%f ] || exec cp {rewritten}/%f \"%p\"; {get}")
+            }
+        };
+        // At a timeline switch, two prefetching processes can race for the lock, and the loser's file
+        // never arrives. It is then fetched directly.
+        let mut sources = vec![first, format!("{get} --no-archive-async")];
         // The last streamed segment is incomplete and has the suffix `.partial`.
         for more in self.more_wal.iter().map(|it| quoted(it)) {
             sources.extend(["", ".partial"].map(|suffix| format!("cp {more}/%f{suffix} \"%p\"")));
