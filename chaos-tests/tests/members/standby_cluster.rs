@@ -217,6 +217,12 @@ async fn the_slots_of_a_standby_cluster_survive_a_switchover_at_its_source() -> 
     .await?;
     site_b.ctl().run_ok(&["start", "--no-wait", "n1"]).await?;
     until_rows(&site_b, "notes", 101).await?;
+    let timeline = site_a.status().await?.timeline;
+    wait::until("the source's new timeline", TIMEOUT, || async {
+        ensure!(site_b.status().await?.timeline == timeline);
+        Ok(())
+    })
+    .await?;
 
     site_b
         .ctl()

@@ -1,5 +1,7 @@
 //! Faults that a cluster has to ride out.
 
+use std::time::Duration;
+
 use pgha_core::Command;
 use pgha_core::command::Revoke;
 use pgha_core::journal::Cause;
@@ -36,6 +38,17 @@ impl World {
         self.heals.is_empty() && primary.is_some_and(|node| self.accepts_writes(node))
     }
 
+    /// Whether the epoch is older than its lease. No leader can have decided its expiry sooner.
+    fn could_have_expired(&self, node: usize) -> bool {
+        let (n, lease) = (
+            &self.nodes[node],
+            Duration::from_millis(self.truth.settings.lease_ms),
+        );
+        n.sidecar
+            .as_ref()
+            .is_some_and(|it| n.now(self.now) >= it.noticed.since().phase + lease)
+    }
+
     /// The Raft leader commits a Revoke for a silence that is long over, as it does with the entry
     /// of a deposed leader.
     pub(crate) fn revoke_late(&mut self) {
@@ -43,7 +56,8 @@ impl World {
             .raft
             .leader
             .filter(|leader| self.nodes[*leader].sidecar_runs());
-        let Some(leader) = leader.filter(|_| !self.profile.keeps_sessions() || self.is_serving())
+        let is_hiccup = |leader: &usize| self.is_serving() && self.could_have_expired(*leader);
+        let Some(leader) = leader.filter(|it| !self.profile.keeps_sessions() || is_hiccup(it))
         else {
             return;
         };
