@@ -85,8 +85,11 @@ impl BackupService {
             let name = MemberName(request.member.clone());
             return Ok(Some(name).filter(|name| name != me));
         }
-        let is_of_primary =
-            matches!(request.what(), What::Backup | What::Check) && request.primary.is_none();
+        let is_of_primary = match request.what() {
+            What::Backup | What::Check => request.primary.is_none(),
+            What::Proof => self.node.server.is_none(),
+            _ => false,
+        };
         if !is_of_primary {
             return Ok(None);
         }
