@@ -45,7 +45,7 @@ impl Recovery {
                 match self.resolve(target, start, on_progress).await {
                     Ok(resolved) => resolved,
                     Err(why) => {
-                        on_progress(format!("cannot use backup {label}: {why}"));
+                        damage.push(format!("backup {label} cannot be used ({why})"));
                         gap_after = Some(end);
                         continue;
                     }
@@ -62,8 +62,8 @@ impl Recovery {
             }
         }
         Err(format!(
-            "{}, and no other backup reaches that recovery target: choose an earlier one",
-            damage.join(", ")
+            "no backup reaches that recovery target, so choose an earlier one: {}",
+            damage.join("; ")
         ))
     }
 

@@ -143,7 +143,8 @@ pub(crate) const PORT: u16 = 1;
 pub(crate) const CLONE_PORT: u16 = 2;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
-const TAIL_BYTES: i64 = 4096;
+/// pgBackRest writes long errors into the same log.
+const TAIL_BYTES: i64 = 32 << 10;
 /// The settings of the sessions that read restored data, each with the first version that has it.
 const SESSION_OPTIONS: [(u32, &str); 7] = [
     (13, "default_transaction_read_only=off"),
