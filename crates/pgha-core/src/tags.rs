@@ -63,7 +63,7 @@ pub const TAGS: [Tag; 8] = [
     Tag {
         name: "site",
         alias: "",
-        help: "a one-word name of your choice for the member's location",
+        help: "a name of your choice for the member's location, of at most 63 characters",
     },
 ];
 
@@ -222,7 +222,7 @@ mod tests {
             ("apply_delay", "soon", "such as 1h"),
             ("apply_delay", "31d", "such as 1h"),
             ("no_load_balance", "maybe", "expected true or false"),
-            ("site", "a\nb", "a one-word name of your choice"),
+            ("site", "a\nb", "at most 63 characters"),
             ("prio", "1", "expected one of priority"),
         ] {
             let refusal = member().set_tag(key, value).unwrap_err();
