@@ -215,3 +215,22 @@ async fn changes_that_a_rollback_discarded_can_be_recovered() -> Result<()> {
     cluster.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_copy_with_the_same_name_gets_another_timeline() -> Result<()> {
+    let cluster = with_backup(options(1)).await?;
+    let mut first = prepare_copy(&cluster)?;
+    restore_from(&first, "latest")?;
+    boot(&mut first).await?;
+    until_prints(&first.ctl(), &["backup", "check"], &["works"]).await?;
+    let taken = first.status().await?.timeline;
+    first.finish();
+
+    let mut second = prepare_copy(&cluster)?;
+    restore_from(&second, "latest")?;
+    boot(&mut second).await?;
+    ensure!(second.status().await?.timeline > taken);
+    second.finish();
+    cluster.finish();
+    Ok(())
+}

@@ -22,6 +22,7 @@ use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_binary};
 use crate::conf::conf;
 use crate::recovery::start::{RestoreStart, last_before};
 use crate::recovery::{Purpose, Recovery};
+use crate::repository::archive::Archive;
 use crate::repository::cluster_file::{self, ClusterFile, LIBRARIES};
 use crate::repository::stored_settings::StoredSettings;
 use crate::{REPOSITORY_TIMEOUT, run_main, sql};
@@ -107,7 +108,12 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         choose_version(&mut tool, &args.to, find_binaries(&config.postgres)?).await?;
     let timeline = args.timeline.map(TimelineId);
     let start = RestoreStart::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
-    let start = start.map_err(anyhow::Error::msg)?;
+    let mut start = start.map_err(anyhow::Error::msg)?;
+    let is_copy = tool.stanza != config.cluster;
+    if is_copy {
+        let highest = highest_timeline(&tool, &config.cluster).await;
+        start.highest = start.highest.max(highest.map_err(anyhow::Error::msg)?);
+    }
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -133,7 +139,6 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         beside: None,
         more_wal: args.wal.as_deref().map(std::path::absolute).transpose()?,
     };
-    let is_copy = tool.stanza != config.cluster;
     let mut settings = stored.settings.clone().for_restore(is_copy, |file| {
         !file.starts_with('/') || Path::new(file).exists()
     });
@@ -166,6 +171,24 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         recovery.data_dir.display()
     );
     Ok(())
+}
+
+/// The highest timeline that an earlier copy with this name has archived.
+async fn highest_timeline(tool: &Pgbackrest, cluster: &str) -> Result<TimelineId, String> {
+    let tool = Pgbackrest {
+        stanza: cluster.to_owned(),
+        former: None,
+        ..tool.clone()
+    };
+    let Ok(archive) = Archive::new(&tool, &tool.info(REPOSITORY_TIMEOUT).await?) else {
+        return Ok(TimelineId::default());
+    };
+    Ok(archive
+        .list()
+        .await?
+        .timelines()
+        .pop_last()
+        .unwrap_or_default())
 }
 
 async fn recover(
