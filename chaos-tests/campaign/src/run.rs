@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use pgha_harness::wait;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::actions::Actor;
 use crate::clients::{self, Clients};
@@ -213,16 +213,21 @@ async fn run_actions(world: &World<'_>, plan: &Plan) -> anyhow::Result<()> {
         journal.log("all faults end");
         world.is_recovering.set(true);
     };
-    let both = async { tokio::join!(actions, end_faults) };
-    if tokio::time::timeout(plan.length + TIMEOUT, both)
-        .await
-        .is_err()
-    {
+    let mut both = std::pin::pin!(async { tokio::join!(actions, end_faults) });
+    let running = || -> Vec<_> {
         let invocations = journal.invocations.borrow();
         let running = invocations
             .iter()
             .filter(|it| it.period.contains(journal.clock.now()));
-        let running: Vec<_> = running.map(ToString::to_string).collect();
+        running.map(ToString::to_string).collect()
+    };
+    let mut has_ended = timeout(plan.length + TIMEOUT, &mut both).await.is_ok();
+    // A drill consists of four switchovers, and each may wait a minute for a usable copy of a slot.
+    if !has_ended && matches!(&running()[..], [command] if command.contains("rehearse")) {
+        has_ended = timeout(TIMEOUT, both).await.is_ok();
+    }
+    if !has_ended {
+        let running = running();
         anyhow::bail!(
             "actions have not ended {TIMEOUT:?} after the last fault; running commands: {running:?}"
         );
