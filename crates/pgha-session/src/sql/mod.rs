@@ -149,13 +149,24 @@ fn append(before: &Summary, next: Kind) -> Summary {
     }
 }
 
+/// Whether a `SELECT` only releases the advisory locks, as pools do when they reset a session.
+fn is_unlock_all(mut rest: Lexer<'_>) -> bool {
+    if rest.accept(&["pg_catalog"]) {
+        rest.next();
+    }
+    rest.accept(&["pg_advisory_unlock_all"])
+        && Iterator::take_while(rest, |it| *it != Token::Other(b';')).eq(b"()".map(Token::Other))
+}
+
 fn classify(first: Token<'_>, mut rest: Lexer<'_>) -> Summary {
     const ATOMIC: &[&str] = &[
         "select", "insert", "update", "delete", "merge", "with", "values", "table", "execute",
         "explain", "truncate",
     ];
     let mut summary = Summary::default();
-    summary.kind = if first.is_any(ATOMIC) || first == Token::Other(b'(') {
+    summary.kind = if first.is_any(&["select"]) && is_unlock_all(rest.clone()) {
+        Kind::Harmless
+    } else if first.is_any(ATOMIC) || first == Token::Other(b'(') {
         Kind::Atomic
     } else if first.is_any(&["begin", "start"]) {
         summary.opens_block = true;

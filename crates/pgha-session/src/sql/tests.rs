@@ -13,6 +13,7 @@ fn statements_are_classified_by_what_they_can_commit() {
         ("-- ping", Kind::Harmless),
         ("BEGIN; SET LOCAL a.b = 1", Kind::Harmless),
         ("(SELECT 1)", Kind::Atomic),
+        ("SELECT pg_advisory_unlock_all(), f()", Kind::Atomic),
         (
             "INSERT INTO t VALUES ('; COMMIT', $x$; END$x$, E'\\'; END')",
             Kind::Atomic,

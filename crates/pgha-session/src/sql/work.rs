@@ -30,10 +30,10 @@ const HARMLESS: &[&[u8]] = &[
     b"join", b"json_agg", b"json_build_array", b"json_build_object", b"jsonb_agg",
     b"jsonb_build_array", b"jsonb_build_object", b"lateral", b"least", b"length", b"like", b"limit",
     b"lower", b"materialized", b"max", b"min", b"not", b"now", b"nullif", b"numeric", b"offset",
-    b"on", b"or", b"over", b"rank", b"round", b"row", b"row_number", b"row_to_json", b"select",
-    b"some", b"string_agg", b"substring", b"sum", b"then", b"to_char", b"to_json", b"to_jsonb",
-    b"trim", b"union", b"unnest", b"upper", b"using", b"values", b"varchar", b"version", b"when",
-    b"where",
+    b"on", b"or", b"over", b"pg_advisory_unlock_all", b"rank", b"round", b"row", b"row_number",
+    b"row_to_json", b"select", b"some", b"string_agg", b"substring", b"sum", b"then", b"to_char",
+    b"to_json", b"to_jsonb", b"trim", b"union", b"unnest", b"upper", b"using", b"values",
+    b"varchar", b"version", b"when", b"where",
 ];
 
 /// By the beginning of a built-in function's name.

@@ -237,3 +237,18 @@ fn a_canceled_read_is_not_repeated() {
     client.session.cancel();
     assert_eq!(client.finish(), "E(40001) Z(I)");
 }
+
+/// The strings of asyncpg and Npgsql.
+#[test]
+fn the_reset_of_a_pool_is_repeated() {
+    let server = Server::start();
+    for reset in [
+        "SELECT pg_advisory_unlock_all();\nCLOSE ALL;\nUNLISTEN *;\nRESET ALL;",
+        "SET SESSION AUTHORIZATION DEFAULT;RESET ALL;CLOSE ALL;UNLISTEN *;\
+         SELECT pg_advisory_unlock_all();DISCARD SEQUENCES;DISCARD TEMP",
+    ] {
+        let mut client = Dialogue::new(&server, Options::default());
+        let expected = client.run(&[reset]);
+        assert_eq!(client.interrupt(&simple(reset), 1).unwrap(), expected);
+    }
+}
