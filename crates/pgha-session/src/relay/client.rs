@@ -27,6 +27,14 @@ impl Relay {
         if self.request.is_sent {
             return Handled::Held;
         }
+        // PostgreSQL would skip this query. pg8000 waits for its result, because only a failover
+        // causes an error that it does not expect. The query may rely on the failed statement.
+        let is_own_error = self.request.is_local || self.transaction.is_lost;
+        let skips =
+            self.request.has_failed || (self.request.is_local && self.request.failure.is_none());
+        if matches!(tag, b'Q' | b'F') && is_own_error && skips {
+            return Handled::Refused(EndReason::MissingSync);
+        }
         if self.request.is_local {
             return self.answer_locally(tag, &mut out.client);
         }

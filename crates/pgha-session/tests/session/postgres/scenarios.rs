@@ -252,3 +252,19 @@ fn the_reset_of_a_pool_is_repeated() {
         assert_eq!(client.interrupt(&simple(reset), 1).unwrap(), expected);
     }
 }
+
+/// pg8000 queues a Bind before it reads the response to its Describe.
+#[test]
+fn a_query_that_would_be_skipped_after_a_failover_ends_the_session() {
+    let server = Server::start();
+    let mut client = Dialogue::new(&server, Options::default());
+    client.run(&["BEGIN", "SELECT 1"]);
+    let sync = message(b'S', "");
+    client.request(&[message(b'P', "\0SELECT 2\0\0\0"), sync.clone()].concat());
+    client.cut();
+    let describe = [message(b'D', "S\0"), sync].concat();
+    assert_eq!(client.request(&describe), "E(40001) Z(E)");
+    let bind = [message(b'B', [0; 8]), message(b'H', "")].concat();
+    client.request(&[bind, simple("ROLLBACK")].concat());
+    assert_eq!(client.events, ["rolled_back", "missing_sync"]);
+}
