@@ -8,6 +8,9 @@ use crate::reason::EndReason;
 use crate::relay::Handled;
 use crate::wire::{Malformed, Message, SERVER_BUFFER_BYTES};
 
+/// Limits the input of a session that waits for a server.
+const HELD_BYTES_MAX: usize = 256 << 20;
+
 /// Why the server closes the connection.
 enum Closing {
     /// It has crashed, or its member stops it.
@@ -45,7 +48,14 @@ fn closing(message: Message<'_>) -> Option<Closing> {
 impl Session {
     /// Whether more bytes may be read from the client.
     pub fn wants_client_bytes(&self) -> bool {
-        !self.is_client_gone && self.input.wants_more() && !self.out.server.is_full()
+        // Only the end of the input shows that a client has given up on its held requests.
+        let has_room = self.input.wants_more() && !self.out.server.is_full();
+        !self.is_client_gone && (has_room || (self.startup.is_none() && self.holds_requests()))
+    }
+
+    /// Whether the client's requests wait in the proxy.
+    pub(super) const fn holds_requests(&self) -> bool {
+        !self.is_attached() || self.is_replaying()
     }
 
     /// Whether more bytes may be read from the server.
@@ -66,6 +76,9 @@ impl Session {
     /// Handles bytes from the client.
     pub fn receive_from_client(&mut self, bytes: &[u8]) {
         self.input.push(bytes);
+        if self.input.bytes().len() > HELD_BYTES_MAX {
+            self.end(EndReason::TooMuchInput);
+        }
         self.advance();
     }
 
@@ -163,8 +176,7 @@ impl Session {
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
             // A client that gave up on a held statement may already be retrying it elsewhere.
-            if !(has_more || self.relay.owes_commit()) || !self.is_attached() || self.is_replaying()
-            {
+            if !(has_more || self.relay.owes_commit()) || self.holds_requests() {
                 self.close();
             }
         }

@@ -139,13 +139,35 @@ fn no_error_is_written_into_a_partly_forwarded_row() {
 }
 
 #[test]
-fn a_held_statement_is_dropped_with_its_client() {
-    let mut session = Sender::Client.session(b'Q');
+fn held_requests_of_any_size_are_dropped_with_their_client() {
+    for (tag, size, count) in [
+        (b'Q', 8, 1),
+        (b'Q', 70_000, 1),
+        (b'B', 3 * MIB, 1),
+        (b'Q', 8, 50_000),
+    ] {
+        let mut session = Sender::Client.session(tag);
+        session.set_leave(Some(Leave::Required));
+        for bytes in message(tag, vec![0; size]).repeat(count).chunks(4096) {
+            assert!(Sender::Client.offer(&mut session, bytes));
+        }
+        assert_eq!(session.need(), Need::Server);
+        assert!(session.wants_client_bytes(), "{count} of {size} bytes");
+        session.client_closed();
+        assert_eq!(session.need(), Need::Close);
+    }
+}
+
+#[test]
+fn held_requests_have_a_limit() {
+    let mut session = Sender::Client.session(b'B');
     session.set_leave(Some(Leave::Required));
-    session.receive_from_client(&message(b'Q', "INSERT\0"));
-    assert_eq!(session.need(), Need::Server);
-    session.client_closed();
-    assert_eq!(session.need(), Need::Close);
+    let request = message(b'B', vec![0; MIB - 5]);
+    for _ in 0..=256 {
+        assert_eq!(session.need(), Need::Server);
+        session.receive_from_client(&request);
+    }
+    assert!(String::from_utf8_lossy(session.for_client()).contains("256 MiB"));
 }
 
 #[test]
