@@ -46,6 +46,7 @@ end_reasons! {
     LoginFailed => "login_failed", "08006", "pgha proxy could not log in to the new server";
     RestoreFailed => "restore_failed", "08006", "its settings could not be restored on the new server";
     Timeout => "timeout", "08006", "no server became available in time";
+    Canceled => "canceled", "57014", "it canceled several requests that waited for a server";
     TooMuchInput => "too_much_input", "54000", "it sent more than 256 MiB while it waited for a server";
     ProxyShutdown => "proxy_shutdown", "57P01", "pgha proxy is shutting down";
     MissingSync => "missing_sync", "08P01", "its driver sent a query without the Sync that must follow an error";

@@ -133,8 +133,11 @@ impl Relay {
         }
     }
 
-    /// Cancels the next request of an idle session, which has not reached a server.
+    /// Cancels the next request, which has not reached a server. That aborts its transaction.
     pub(crate) fn cancel_held_request(&mut self) {
+        if self.is_in_block() {
+            (self.status, self.transaction.owes_error) = (Status::Failed, false);
+        }
         self.fail_locally(Some(Failure::Canceled));
     }
 

@@ -250,9 +250,14 @@ impl Relay {
         self.owes_commit() || self.pending.iter().any(|it| !it.is_own())
     }
 
-    /// Keeps an autocommit statement in flight from running again on the next server.
+    /// Whether the server has all messages of the request in flight.
+    pub(crate) const fn is_sent(&self) -> bool {
+        self.request.is_sent
+    }
+
+    /// Keeps the request in flight from running again on the next server.
     pub(crate) fn forbid_repeat(&mut self) {
-        self.request.is_unrepeatable |= self.transaction.has_work && !self.is_in_block();
+        self.request.is_unrepeatable |= self.is_busy();
     }
 
     /// Returns true if a cancel request has to go to the server.

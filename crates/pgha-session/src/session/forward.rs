@@ -173,6 +173,10 @@ impl Session {
             self.input.forward_all(&mut self.out.server);
         }
         while !matches!(self.phase, Phase::Closed) && self.process_client_message() {}
+        self.has_canceled_batch &= self.is_client_waiting();
+        if self.has_canceled_batch && self.holds_requests() && self.relay.doubt().is_none() {
+            self.end(EndReason::Canceled);
+        }
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
             // A client that gave up on a held statement may already be retrying it elsewhere.

@@ -165,6 +165,8 @@ pub struct Session {
     answered_at: Mono,
     last_error: String,
     is_client_gone: bool,
+    /// The client has canceled several requests, and still waits for some of them.
+    has_canceled_batch: bool,
     is_shutting_down: bool,
     events: VecDeque<Event>,
 }
@@ -195,6 +197,7 @@ impl Session {
             answered_at: Mono::ZERO,
             last_error: String::new(),
             is_client_gone: false,
+            has_canceled_batch: false,
             is_shutting_down: false,
             events: VecDeque::new(),
         };
@@ -287,20 +290,31 @@ impl Session {
     /// Handles a cancel request. Returns the key to send to the server, if the statement is there.
     pub fn cancel(&mut self) -> Option<&[u8]> {
         self.cancel_replay();
-        self.relay.forbid_repeat();
-        if let Some(recording) = self.recording.as_mut().filter(|_| self.relay.is_busy()) {
-            **recording = Recording::refused(ReplayOutcome::Interrupted);
+        if self.is_client_waiting() {
+            self.forbid_repeat();
         }
+        // Of several requests, the first may be the `BEGIN` or `SET ROLE` that the others rely on.
+        let is_alone =
+            self.input.is_empty() || (!self.relay.is_sent() && self.input.has_one_request());
         let is_passing = matches!(self.phase, Phase::Passing);
+        self.has_canceled_batch |= !is_alone && !is_passing;
         if self.is_attached() && (self.relay.forward_cancel() || is_passing) {
             return Some(&self.connection.cancel_key);
         }
-        // Of several requests, the first may be the `BEGIN` or `SET ROLE` that the others rely on.
-        if self.relay.is_idle() && self.input.has_one_request() {
+        let is_held = self.relay.is_idle() || (self.holds_requests() && !self.relay.is_busy());
+        if is_held && self.input.has_one_request() {
             self.relay.cancel_held_request();
-            self.advance();
         }
+        self.advance();
         None
+    }
+
+    /// Keeps the request in flight and its transaction from running again.
+    fn forbid_repeat(&mut self) {
+        self.relay.forbid_repeat();
+        if let Some(recording) = &mut self.recording {
+            **recording = Recording::refused(ReplayOutcome::Interrupted);
+        }
     }
 
     /// Terminates the session now, with an error that names the reason.

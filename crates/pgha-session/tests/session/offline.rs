@@ -174,13 +174,19 @@ fn held_requests_have_a_limit() {
 fn a_cancel_does_not_separate_a_held_begin_from_its_statements() {
     let insert = [extended(b"INSERT").concat(), message(b'S', "")].concat();
     let transaction = [message(b'Q', "BEGIN\0"), insert.clone()].concat();
-    for (held, is_canceled) in [(insert, true), (transaction, false)] {
+    let large = [extended(&vec![b' '; MIB]).concat(), message(b'S', "")].concat();
+    for (held, need) in [
+        (insert, Need::Server),
+        (large, Need::Server),
+        (transaction, Need::Close),
+    ] {
         let mut session = Sender::Client.session(held[0]);
         session.set_leave(Some(Leave::Required));
         session.receive_from_client(&held);
         assert_eq!(session.cancel(), None);
         let response = String::from_utf8_lossy(session.for_client());
-        assert_eq!(response.contains("C57014"), is_canceled);
-        assert_eq!(session.is_client_waiting(), !is_canceled);
+        assert!(response.contains("C57014"));
+        assert_eq!(session.need(), need);
+        assert_eq!(session.is_client_waiting(), need == Need::Close);
     }
 }

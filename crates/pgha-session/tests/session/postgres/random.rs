@@ -97,7 +97,7 @@ fn responses_are_true_for_random_scripts_and_faults() {
                 "idle" | "replayed" | "rolled_back" | "committed" | "commit_unknown" => {}
                 "unknown_state" if has_state => {}
                 // A cancel request may end a commit's wait for the standbys.
-                "possible_data_loss" if cancels => {}
+                "possible_data_loss" | "canceled" if cancels => {}
                 _ => panic!("the session was terminated: {outcome}"),
             }
         }

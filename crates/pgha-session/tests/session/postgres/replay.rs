@@ -188,3 +188,32 @@ fn cursors_statements_and_local_settings_continue_where_they_were() {
     client.session.cancel();
     assert_eq!(client.finish(), "E(40001) Z(I)");
 }
+
+#[test]
+fn a_canceled_request_never_starts_later() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE SEQUENCE starts");
+    let statement = extended("SELECT nextval('starts')");
+    let batch = [simple("BEGIN"), statement.clone()].concat();
+    for (before, request, is_sent, expected) in [
+        (
+            &["BEGIN", "SELECT 1"][..],
+            &statement,
+            false,
+            "E(57014) Z(E)",
+        ),
+        (&[], &batch, false, "E(57014)"),
+        (&[], &batch, true, "E(57014)"),
+    ] {
+        let mut client = connect(&server);
+        client.run(before);
+        if !is_sent {
+            client.cut();
+        }
+        client.session.receive_from_client(request);
+        client.session.cancel();
+        assert_eq!(client.fail_over(), expected);
+    }
+    assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
+}
