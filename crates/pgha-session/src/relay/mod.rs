@@ -250,6 +250,12 @@ impl Relay {
         self.owes_commit() || self.pending.iter().any(|it| !it.is_own())
     }
 
+    /// Whether a primary runs a statement that reads or writes.
+    pub(crate) fn is_working_on_primary(&self) -> bool {
+        let works = |it: &Pending| matches!(it, Pending::Execute(it) | Pending::Query(it) if it.kind != Kind::Harmless && !it.kind.ends_transaction());
+        self.is_primary != Some(false) && self.pending.iter().any(works)
+    }
+
     /// Whether the server has all messages of the request in flight.
     pub(crate) const fn is_sent(&self) -> bool {
         self.request.is_sent

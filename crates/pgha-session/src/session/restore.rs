@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Event, Phase, Question, Session};
+use super::{Event, Leave, Phase, Question, Session};
 use crate::batch::{Batch, Response};
 use crate::functions::Functions;
 use crate::history::{Exposure, History, Verdict, XidRange};
@@ -41,6 +41,12 @@ impl Session {
         }
         self.fall_back(ReplayOutcome::Interrupted);
         if self.is_attached() {
+            // An operator may be stopping the primary in order to stop this very statement.
+            let is_planned = matches!(self.phase, Phase::Terminated(_))
+                || self.connection.leave == Some(Leave::Required);
+            if is_planned && self.relay.is_working_on_primary() {
+                self.forbid_repeat();
+            }
             if let Some(reason) = self.obstacle() {
                 return self.end(reason);
             }

@@ -1,10 +1,11 @@
 //! When a lost transaction runs again, and when it must not.
 
-use pgha_session::Options;
+use pgha_core::Mono;
+use pgha_session::{Leave, Options};
 
 use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
-use crate::wire::message;
+use crate::wire::{message, shutdown_error};
 
 fn connect(server: &Server) -> Dialogue<'_> {
     Dialogue::new(
@@ -216,4 +217,25 @@ fn a_canceled_request_never_starts_later() {
         assert_eq!(client.fail_over(), expected);
     }
     assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
+}
+
+#[test]
+fn a_statement_that_a_planned_stop_interrupts_does_not_run_again() {
+    let server = Server::start();
+    server.log_in().query("CREATE TABLE t AS SELECT 1 a");
+    for sql in ["DELETE FROM t", "TABLE t"] {
+        for has_drain in [true, false] {
+            let mut client = connect(&server);
+            client.session.receive_from_client(&simple(sql));
+            if has_drain {
+                client.session.set_leave(Some(Leave::Required));
+            } else {
+                client
+                    .session
+                    .receive_from_server(&shutdown_error(), Mono::ZERO);
+                client.session.resolve_termination(true);
+            }
+            assert_eq!(client.fail_over(), "E(40001) Z(I)", "{sql}");
+        }
+    }
 }
