@@ -96,7 +96,8 @@ pub struct Change {
     pub wal_end: Option<Lsn>,
     /// See [`RecoveryEnd::first_xid`].
     pub first_xid: Option<u64>,
-    /// False if an operator chose the data or the new primary, and from members before 0.5.
+    /// False if an operator chose the data, forced the promotion or restarted the primary in place,
+    /// and from members before 0.5.
     #[serde(default)]
     pub allows_replay: bool,
 }
@@ -132,12 +133,17 @@ pub fn changes(state: &ClusterState, recovery: Option<RecoveryEnd>) -> Vec<Chang
             retained: elected().map(retained).min().unwrap_or(Retained::Unknown),
             wal_end: wal_end.filter(|_| is_direct),
             first_xid: recovery.filter(|_| is_direct).map(|it| it.first_xid),
-            allows_replay: attempts
-                .iter()
-                .all(|it| it.cause == Cause::Switchover || !it.cause.is_manual()),
+            allows_replay: attempts.iter().all(allows_replay),
         });
     }
     changes.split_off(changes.len().saturating_sub(CHANGES_MAX))
+}
+
+fn allows_replay(entry: &JournalEntry) -> bool {
+    match entry.cause {
+        Cause::Switchover => entry.kind != Some(StartKind::Restart),
+        _ => !entry.cause.is_manual(),
+    }
 }
 
 const fn replaces_data(entry: &JournalEntry) -> bool {
@@ -246,6 +252,16 @@ mod tests {
         assert_eq!(summary(&state), [(Retained::Unknown, None, None)]);
         elect(&mut state, StartKind::Promotion, (1, 4));
         assert_eq!(summary(&state)[1], (Retained::Unknown, None, None));
+    }
+
+    #[test]
+    fn a_restart_in_place_allows_no_replay() {
+        let mut state = formed();
+        elect(&mut state, StartKind::Promotion, (1, 2)).cause = Cause::Switchover;
+        elect(&mut state, StartKind::Restart, (2, 2)).cause = Cause::Switchover;
+        elect(&mut state, StartKind::Restart, (2, 2));
+        let allowed = changes(&state, None).into_iter().map(|it| it.allows_replay);
+        assert!(allowed.eq([true, false, true]));
     }
 
     #[test]

@@ -106,7 +106,8 @@ pub enum ReplayOutcome {
     UnknownEffect,
     /// It was chained, shared a request with another one, or was being rolled back.
     NotRecorded,
-    /// An operator restored the data or forced the promotion, or a member is too old to say.
+    /// An operator restored the data, forced the promotion or restarted the primary in place, or a
+    /// member is too old to say.
     Forced,
 }
 
