@@ -7,7 +7,8 @@ use crate::wire::{Builtin, Message, Writer};
 /// Limits the results of one batch. The largest is the source code of a database's functions.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
-pub(crate) type Row = Vec<Option<Vec<u8>>>;
+/// The values of a result row.
+pub type Row = Vec<Option<Vec<u8>>>;
 
 /// The responses up to one ReadyForQuery.
 #[derive(Default)]

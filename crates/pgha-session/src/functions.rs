@@ -1,37 +1,41 @@
 //! Finds the functions of a database that may change session state. Such changes do not show in
 //! the protocol.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use crate::batch::{Batch, Response};
-use crate::sql::{Calls, Changes, Effects, Work, analyze_function, is_custom_setting, name_hash};
+use crate::batch::{Batch, Row};
+use crate::reach::{Builder, DEPENDENCIES, Reach};
+use crate::sql::{
+    Changes, Effects, Object, Objects, Use, Work, analyze_function, is_custom_setting,
+};
 
-/// A longer function may do anything.
+/// A longer function may do anything. [`SOURCES`] has this number too.
 const SOURCE_BYTES_MAX: usize = 1_000_000;
-/// Returns each function's name, source and language, and what runs it without naming it: `r` for
-/// an object such as a view, `w` for a default or constraint, `t` for a trigger, or `x` for an
-/// extension's own object. Of the C functions, it returns those that may have side effects.
-/// A row without a name means that there are foreign tables. Text is read as bytes, because the
-/// client's encoding may lack some characters.
+/// Returns each function's name, source and language, what runs it without naming it, and whether
+/// it belongs to an extension. The former is `u` for an object such as a view or trigger, or `x` for
+/// an extension's own object. C functions appear only if they may have side effects (`c`) or query
+/// a table, like `crosstab` (`rows`). The listed contrib modules have no effect that outlasts a
+/// rollback. Text is read as bytes, because the client's encoding may lack some characters.
 const SOURCES: &str = "/* pgha proxy */ \
 SELECT pg_catalog.convert_to(proname, 'SQL_ASCII'), pg_catalog.substr(pg_catalog.convert_to(
   CASE WHEN prosrc = '' THEN pg_catalog.substr(pg_catalog.pg_get_functiondef(p.oid), 7) ELSE prosrc END,
-  'SQL_ASCII'), 1, $1),
- (SELECT lanname FROM pg_catalog.pg_language WHERE oid = prolang),
+  'SQL_ASCII'), 1, 1000000),
+ CASE WHEN prolang = 13 AND (provolatile <> 'v' OR proparallel = 's') THEN 'rows'
+  ELSE (SELECT lanname FROM pg_catalog.pg_language WHERE oid = prolang) END,
  (SELECT pg_catalog.min(CASE
     WHEN (SELECT true FROM pg_catalog.pg_depend a LEFT JOIN pg_catalog.pg_depend e
       ON e.classid = a.refclassid AND e.objid = a.refobjid AND e.deptype = 'e'
       WHERE a.classid = d.classid AND a.objid = d.objid
        AND (a.deptype = 'e' OR a.deptype IN ('a', 'i') AND e.deptype = 'e') LIMIT 1) THEN 'x'
-    WHEN relname = 'pg_trigger' THEN 't'
-    WHEN relname IN ('pg_attrdef', 'pg_constraint') THEN 'w'
-    WHEN prolang <> 13 OR relname IN ('pg_rewrite', 'pg_policy') THEN 'r' END)
+    ELSE 'u' END)
   FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_class c ON c.oid = classid
-  WHERE refclassid = p.tableoid AND refobjid = p.oid AND relname NOT IN ('pg_proc', 'pg_event_trigger'))
+  WHERE refclassid = p.tableoid AND refobjid = p.oid AND relname NOT IN ('pg_proc', 'pg_event_trigger')
+   AND prolang <> 13),
+ (SELECT true FROM pg_catalog.pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = pronamespace
-WHERE p.oid >= 16384 AND nspname <> 'pgha_commits'
- AND (prolang NOT IN (12, 13) OR prolang = 13 AND provolatile = 'v' AND proparallel <> 's')
-UNION ALL (SELECT NULL, NULL, NULL, NULL FROM pg_catalog.pg_foreign_table LIMIT 1)";
+WHERE p.oid >= 16384 AND nspname <> 'pgha_commits' AND (prolang NOT IN (12, 13) OR prolang = 13
+ AND (provolatile = 'v' AND proparallel <> 's' OR provolatile <> 'i' AND proretset)
+ AND probin !~ '(^|/)(autoinc|insert_username|lo|moddatetime|tcn)$')";
 /// Returns a row if a query that names no function may write nevertheless.
 const HIDDEN_WRITES: &str = "/* pgha proxy */ SELECT FROM pg_catalog.pg_foreign_table UNION ALL
 SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_proc p ON p.oid = refobjid
@@ -44,38 +48,36 @@ pub(crate) struct Function {
     pub(crate) name: String,
     /// Includes the effects of the functions that it calls.
     pub(crate) effects: Effects,
-    work: Work,
-    hash: u32,
+    call: Object,
     /// A trigger, view or similar object can run it in any session.
     pub(crate) is_implicit: bool,
 }
 
-/// What the functions of one database may do to a session. Sessions can share it.
+/// What the functions and tables of one database may do. Sessions can share it.
 #[derive(Debug, Default)]
 pub struct Functions {
     with_effects: Vec<Function>,
     /// The custom settings that any function names.
     pub(crate) settings: Changes,
-    /// A foreign server commits before the local transaction does, and without its ID.
-    pub(crate) has_foreign_tables: bool,
-    /// What reading any table may cause, and what writing one may.
-    on_read: Work,
-    on_write: Work,
+    pub(crate) reach: Reach,
 }
 
 impl Functions {
+    /// The statements for [`Self::parse`].
+    pub const QUERIES: [&str; 2] = [SOURCES, DEPENDENCIES];
+
+    /// Has one response for each of [`Self::QUERIES`].
     pub(crate) fn query() -> Batch {
         let mut batch = Batch::default();
-        batch.disable_timeout();
-        // The estimated cost is high, and compiling would take longer than the query.
-        batch
-            .requests
-            .execute(b"SELECT pg_catalog.set_config('jit', 'off', true)", &[]);
-        batch.requests.execute(
-            SOURCES.as_bytes(),
-            &[SOURCE_BYTES_MAX.to_string().as_bytes()],
-        );
-        batch.sync();
+        for sql in Self::QUERIES {
+            batch.disable_timeout();
+            // The estimated cost is high, and compiling would take longer than the query.
+            batch
+                .requests
+                .execute(b"SELECT pg_catalog.set_config('jit', 'off', true)", &[]);
+            batch.requests.execute(sql.as_bytes(), &[]);
+            batch.sync();
+        }
         batch
     }
 
@@ -91,108 +93,93 @@ impl Functions {
         let any = Function {
             name: format!("unknown, because pg_proc could not be read: {error}"),
             effects: Effects::UNTRACKED,
-            work: Work::UNKNOWN,
-            hash: 0,
+            call: Object::new(Use::Call, b""),
             is_implicit: true,
         };
         Self {
             with_effects: vec![any],
-            has_foreign_tables: true,
-            on_read: Work::UNKNOWN,
+            reach: Reach::unknown(),
             ..Self::default()
         }
     }
 
-    pub(crate) fn parse(response: &Response) -> Self {
-        let (mut found, mut all, mut users) = (Self::default(), Vec::new(), Vec::new());
-        let mut callers: HashMap<u32, Vec<usize>> = HashMap::new();
-        for row in &response.rows {
-            found.has_foreign_tables |= row.first() == Some(&None);
-            let [Some(name), Some(source), Some(language), user] = &row[..] else {
-                continue;
+    /// Reads the rows of [`Self::QUERIES`], with values in binary format.
+    pub fn parse(sources: &[Row], dependencies: &[Row]) -> Self {
+        let sources = sources.iter().filter_map(|row| match &row[..] {
+            [Some(name), Some(source), Some(language), user, extension] => {
+                Some((name, source, language, user.as_deref(), extension.is_some()))
+            }
+            _ => None,
+        });
+        let general: HashSet<_> = sources
+            .clone()
+            .filter(|(_, _, _, user, _)| *user == Some(b"u"))
+            .map(|(name, ..)| Object::new(Use::Call, name))
+            .collect();
+        let mut reach = Builder::new(dependencies, |it| general.contains(&it));
+        let (mut settings, mut all) = (Changes::default(), Vec::new());
+        let mut callers: HashMap<Object, Vec<usize>> = HashMap::new();
+        for (name, source, language, user, is_in_extension) in sources {
+            let call = Object::new(Use::Call, name);
+            let of_c = |work| Changes {
+                work,
+                ..Changes::default()
             };
-            let index = all.len();
             let mut changes = match &language[..] {
-                b"c" => Changes {
-                    work: Work::EXTERNAL,
-                    ..Changes::default()
-                },
-                _ => analyze_function(source, language, &mut |hash| {
-                    callers.entry(hash).or_default().push(index);
+                b"c" => of_c(Work::EXTERNAL),
+                b"rows" => of_c(Work::ANY_TABLE),
+                _ => analyze_function(source, language, &mut |used| {
+                    reach.add_use(call, used);
+                    if used.how == Use::Call {
+                        callers.entry(used).or_default().push(all.len());
+                    }
                 }),
             };
             if source.len() >= SOURCE_BYTES_MAX {
                 changes.work |= Work::UNKNOWN;
                 changes.effects |= Effects::UNTRACKED;
             }
+            reach.add_function(name, std::mem::take(&mut changes.work), is_in_extension);
             all.push(Function {
                 name: String::from_utf8_lossy(name).into_owned(),
                 effects: std::mem::take(&mut changes.effects),
-                work: std::mem::take(&mut changes.work),
-                hash: name_hash(name),
+                call,
                 is_implicit: user.is_some(),
             });
             changes.names.retain(|name| is_custom_setting(name));
-            found.settings.merge(&changes);
-            users.push(user.as_deref().unwrap_or_default());
+            settings.merge(&changes);
         }
         let mut changed: Vec<usize> = (0..all.len()).collect();
         while let Some(callee) = changed.pop() {
-            let Function { effects, work, .. } = all[callee];
-            for &caller in callers.get(&all[callee].hash).into_iter().flatten() {
-                if !all[caller].effects.contains(effects) || !all[caller].work.contains(work) {
-                    all[caller].work |= work;
+            let Function { effects, call, .. } = all[callee];
+            for &caller in callers.get(&call).into_iter().flatten() {
+                if !all[caller].effects.contains(effects) {
                     all[caller].effects |= effects;
                     changed.push(caller);
                 }
             }
         }
-        found.on_read.set(Work::EXTERNAL, found.has_foreign_tables);
-        for (function, user) in all.iter_mut().zip(users) {
-            match user {
-                b"r" => found.on_read |= function.work,
-                b"t" | b"w" => found.on_write |= function.work,
-                // Otherwise, merely installing PostGIS topology would end every session.
-                b"x" => {
-                    function.is_implicit =
-                        !(function.effects - Effects::OPAQUE - Effects::NOTIFY).is_empty();
-                }
-                _ => {}
-            }
-            if user == b"t" {
-                // A transaction that fires a trigger has written, and so has an ID.
-                function.effects -= Effects::NOTIFY;
-            }
+        // Otherwise, merely installing PostGIS topology would end every session.
+        for function in all.iter_mut().filter(|it| !general.contains(&it.call)) {
+            function.is_implicit &= !(function.effects - Effects::OPAQUE).is_empty();
         }
-        all.retain(|it| !it.effects.is_empty() || !it.work.is_empty());
+        all.retain(|it| !it.effects.is_empty());
         Self {
             with_effects: all,
-            ..found
+            settings,
+            reach: reach.finish(),
         }
     }
 
-    /// Adds to the `work` of some statements that of the functions that they may have run.
-    pub(crate) fn total_work(&self, mut work: Work, calls: &Calls) -> Work {
-        for function in self
-            .with_effects
-            .iter()
-            .filter(|it| calls.contains(it.hash))
-        {
-            work |= function.work;
-        }
-        if !work.is_empty() {
-            work |= self.on_read;
-        }
-        if work.contains(Work::WRITE) {
-            work |= self.on_write;
-        }
-        work
+    /// Describes the tables and functions whose use prevents a replay.
+    pub fn replay_blockers(&self) -> Vec<String> {
+        self.reach.blockers()
     }
 
     /// The functions with effects that may have run in a session.
-    pub(crate) fn reachable(&self, calls: &Calls) -> impl Iterator<Item = &Function> {
-        let all = self.with_effects.iter().filter(|it| !it.effects.is_empty());
-        all.filter(|function| function.is_implicit || calls.contains(function.hash))
+    pub(crate) fn reachable(&self, calls: &Objects) -> impl Iterator<Item = &Function> {
+        let all = self.with_effects.iter();
+        all.filter(|function| function.is_implicit || calls.contains(function.call))
     }
 }
 
@@ -203,12 +190,12 @@ mod tests {
     #[test]
     fn effects_reach_callers_and_triggers_reach_every_session() {
         let row = |name, source, user: Option<&str>| {
-            [Some(name), Some(source), Some("plpgsql"), user]
+            [Some(name), Some(source), Some("plpgsql"), user, None]
                 .map(|it| it.map(Vec::from))
                 .to_vec()
         };
-        let functions = Functions::parse(&Response {
-            rows: vec![
+        let functions = Functions::parse(
+            &[
                 row("login", "BEGIN PERFORM Set_Tenant(1); END", None),
                 row(
                     "set_tenant",
@@ -218,14 +205,14 @@ mod tests {
                 row(
                     "touch",
                     "BEGIN UPDATE t SET a = 1; NOTIFY c; END",
-                    Some("t"),
+                    Some("u"),
                 ),
-                row("claim", "BEGIN PERFORM pg_advisory_lock(1); END", Some("t")),
+                row("claim", "BEGIN PERFORM pg_advisory_lock(1); END", Some("u")),
             ],
-            ..Response::default()
-        });
-        let mut calls = Calls::default();
-        calls.insert(name_hash(b"LOGIN"));
+            &[],
+        );
+        let mut calls = Objects::default();
+        calls.insert(Object::new(Use::Call, b"LOGIN"));
         let found: Vec<_> = functions
             .reachable(&calls)
             .map(|it| (&*it.name, it.effects))

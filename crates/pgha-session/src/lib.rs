@@ -13,6 +13,7 @@ mod batch;
 mod functions;
 mod history;
 mod login;
+mod reach;
 mod reason;
 mod recording;
 mod relay;
@@ -22,6 +23,7 @@ mod sql;
 mod state;
 mod wire;
 
+pub use batch::Row;
 pub use functions::Functions;
 pub use history::History;
 pub use login::Encryption;

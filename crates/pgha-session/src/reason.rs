@@ -104,6 +104,8 @@ pub enum ReplayOutcome {
     ExternalEffect,
     /// It ran DDL, or code that the proxy does not understand.
     UnknownEffect,
+    /// It may have used an unlogged table.
+    UnloggedTable,
     /// It was chained, shared a request with another one, or was being rolled back.
     NotRecorded,
     /// An operator restored the data, forced the promotion or restarted the primary in place, or a
@@ -121,6 +123,7 @@ impl ReplayOutcome {
         Self::Lock,
         Self::ExternalEffect,
         Self::UnknownEffect,
+        Self::UnloggedTable,
         Self::NotRecorded,
         Self::Forced,
     ];
@@ -135,6 +138,7 @@ impl ReplayOutcome {
             Self::Lock => "lock",
             Self::ExternalEffect => "external_effect",
             Self::UnknownEffect => "unknown_effect",
+            Self::UnloggedTable => "unlogged_table",
             Self::NotRecorded => "not_recorded",
             Self::Forced => "forced",
         }

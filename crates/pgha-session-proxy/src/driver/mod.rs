@@ -3,6 +3,7 @@
 mod plan;
 mod task;
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -164,6 +165,12 @@ impl Driver {
         }
     }
 
+    /// The session's user, database and application.
+    fn names(&self) -> [Cow<'_, str>; 3] {
+        ["user", "database", "application_name"]
+            .map(|name| String::from_utf8_lossy(self.session.parameter(name)))
+    }
+
     fn handle_events(&mut self) {
         let metrics = &self.shared.metrics;
         while let Some(event) = self.session.next_event() {
@@ -181,15 +188,27 @@ impl Driver {
                         *entry = Some((since, functions));
                     }
                 }
-                Event::Replay(outcome) => metrics.replays(outcome).inc(),
+                Event::Replay(outcome, blocker) => {
+                    metrics.replays(outcome).inc();
+                    if let Some(object) = blocker {
+                        let [user, database, application] = self.names();
+                        tracing::info!(
+                            reason = outcome.code(),
+                            ?user,
+                            ?database,
+                            ?application,
+                            ?object,
+                            "did not replay a transaction because of an object that it may have used"
+                        );
+                    }
+                }
                 Event::Kept(reason) => {
                     metrics.kept(reason).inc();
                     self.search = None;
                 }
                 Event::Ended(reason, detail) => {
                     metrics.ended(reason).inc();
-                    let [user, database, application] = ["user", "database", "application_name"]
-                        .map(|name| String::from_utf8_lossy(self.session.parameter(name)));
+                    let [user, database, application] = self.names();
                     if reason != EndReason::ProxyShutdown {
                         tracing::info!(
                             reason = reason.code(),

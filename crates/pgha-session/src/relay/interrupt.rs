@@ -2,7 +2,7 @@
 
 use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
 use crate::reason::{EndReason, KeepReason};
-use crate::sql::Modes;
+use crate::sql::{Modes, Work};
 use crate::wire::{Message, Writer};
 
 impl Relay {
@@ -81,10 +81,11 @@ impl Relay {
         }
         let mut request = std::mem::take(&mut self.request);
         // A view may have made a plain read do more.
+        let work = self.state.work;
         request.is_unrepeatable |= !self.is_in_block()
             && self.is_primary != Some(false)
             && self.transaction.has_work
-            && !self.state.work.only_reads();
+            && (!work.only_reads() || work.contains(Work::UNLOGGED));
         let fails = request.is_unrepeatable && !request.has_failed && !request.is_settled;
         let is_in_block = match request.doubt {
             Some(Doubt::Commit(_)) => false,

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::reason::EndReason;
-use crate::sql::{Effects, Kind, Modes, Summary, Work};
+use crate::sql::{Kind, Modes, Summary, Work};
 use crate::state::{State, Statement};
 use crate::wire::Writer;
 use convert::Conversion;
@@ -276,9 +276,11 @@ impl Relay {
         is_running
     }
 
-    /// Whether the open transaction may have written to another server, which commits on its own.
-    pub(crate) fn may_have_written_remotely(&self) -> bool {
-        self.transaction.has_work && self.state.uncommitted.contains(Effects::REMOTE_WRITE)
+    /// Whether the open transaction may have committed on another server.
+    pub(crate) fn may_have_committed_remotely(&self) -> bool {
+        let work = self.state.work;
+        (self.transaction.has_work && work.contains(Work::REMOTE))
+            || (self.doubt().is_some() && work.contains(Work::FOREIGN))
     }
 
     /// Whether the client's next message needs no server.
@@ -318,9 +320,7 @@ impl Relay {
             self.transaction.xid = None;
             self.transaction.is_lost &= status == Status::Failed;
             self.transaction.owes_error &= status == Status::Failed;
-            let effects = self.state.uncommitted;
-            self.state.end_transaction();
-            (self.state.uncommitted, self.state.work) = (effects, Work::UNKNOWN);
+            self.state.blur_transaction();
         }
         self.status = status;
         self.request = Request::default();

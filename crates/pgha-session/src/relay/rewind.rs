@@ -3,7 +3,6 @@
 use super::{Doubt, Relay};
 use crate::reason::ReplayOutcome;
 use crate::recording::Recording;
-use crate::sql::Work;
 use crate::state::PreparedStatements;
 use crate::wire::Writer;
 
@@ -22,13 +21,8 @@ impl Relay {
 
     /// The relay as it was before the open transaction, unless that must not run again.
     pub(crate) fn rewound(&self, prepared: PreparedStatements) -> Result<Self, ReplayOutcome> {
-        let work = self.state.work;
-        if work.contains(Work::LOCK) {
-            return Err(ReplayOutcome::Lock);
-        } else if work.contains(Work::EXTERNAL) {
-            return Err(ReplayOutcome::ExternalEffect);
-        } else if work.contains(Work::UNKNOWN) {
-            return Err(ReplayOutcome::UnknownEffect);
+        if let Some(outcome) = self.state.work.refusal() {
+            return Err(outcome);
         } else if !self.transaction.is_recorded {
             return Err(ReplayOutcome::NotRecorded);
         }

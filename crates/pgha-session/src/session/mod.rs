@@ -72,8 +72,8 @@ pub enum Event {
     ReadFunctions(Arc<Functions>),
     /// The session continues on a new connection.
     Kept(KeepReason),
-    /// A lost transaction was replayed, or was not.
-    Replay(ReplayOutcome),
+    /// A lost transaction was replayed, or was not. The text names an object that prevented it.
+    Replay(ReplayOutcome, Option<String>),
     /// The session was terminated. The text is a detail, and may be empty.
     Ended(EndReason, String),
 }
@@ -158,7 +158,6 @@ pub struct Session {
     home: Option<ServerId>,
     /// The connection to `home` broke, so its backend may have been terminated or may still run.
     is_interrupted: bool,
-    has_foreign_tables: bool,
     outcome: KeepReason,
     /// When the server's last bytes arrived, and when the last ones for the client did.
     received_at: Mono,
@@ -191,7 +190,6 @@ impl Session {
             replay: None,
             home: None,
             is_interrupted: false,
-            has_foreign_tables: false,
             outcome: KeepReason::Idle,
             received_at: Mono::ZERO,
             answered_at: Mono::ZERO,
@@ -347,7 +345,7 @@ _ => std::mem::take(&mut self.last_error),
         }
         if self.replay.take().is_some() {
             self.events
-                .push_back(Event::Replay(ReplayOutcome::Interrupted));
+                .push_back(Event::Replay(ReplayOutcome::Interrupted, None));
         }
         // An error in the middle of a message would be read as its content.
         if !self.connection.input.is_forwarding() && !matches!(self.phase, Phase::Passing) {

@@ -50,7 +50,7 @@ impl Session {
                 None => Ok((self.relay.rewound(std::mem::take(&mut it.prepared))?, it)),
             }
         });
-        let mut rollback = Rollback::default();
+        let (mut rollback, blocker) = (Rollback::default(), self.relay.state.blocker.take());
         let outcome = self
             .relay
             .roll_back(&mut rollback.repeated, &mut rollback.responses);
@@ -67,7 +67,7 @@ impl Session {
                 }));
                 return;
             }
-            Some(Err(outcome)) => self.events.push_back(Event::Replay(outcome)),
+            Some(Err(outcome)) => self.events.push_back(Event::Replay(outcome, blocker)),
             None => {}
         }
         self.report_rollback(&rollback);
@@ -126,7 +126,7 @@ impl Session {
         (self.replay, self.relay.holds_commits, self.outcome) = Default::default();
         self.recording = Some(Box::new(Recording::refused(ReplayOutcome::Interrupted)));
         self.events.extend([
-            Event::Replay(ReplayOutcome::Succeeded),
+            Event::Replay(ReplayOutcome::Succeeded, None),
             Event::Kept(KeepReason::Replayed),
         ]);
     }
@@ -145,7 +145,7 @@ impl Session {
             self.relay = relay;
             self.connection.input.discard_rest();
             self.report_rollback(&rollback);
-            self.events.push_back(Event::Replay(outcome));
+            self.events.push_back(Event::Replay(outcome, None));
         }
     }
 }

@@ -59,10 +59,10 @@ impl Session {
         let first = &responses[0];
         match question {
             Question::Identity => self.handle_identity(responses),
-            Question::Functions => match &first.error {
+            Question::Functions => match responses.iter().find_map(|it| it.error.as_ref()) {
                 Some(error) => self.use_functions(&Functions::unreadable(error)),
                 None => {
-                    let functions = Arc::new(Functions::parse(first));
+                    let functions = Arc::new(Functions::parse(&first.rows, &responses[1].rows));
                     self.use_functions(&functions);
                     self.events.push_back(Event::ReadFunctions(functions));
                 }
@@ -108,7 +108,6 @@ impl Session {
             (false, false) => Effects::UNTRACKED | Effects::READABLE,
         };
         self.relay.state.note_functions(functions, unknowable);
-        self.has_foreign_tables = functions.has_foreign_tables;
         if self.is_attached() {
             let (parts, batch) = self.relay.state.read(Some(functions));
             self.ask(Question::State(parts, true), batch);
@@ -174,23 +173,20 @@ impl Session {
                 );
             }
             // Both outcomes are true of a transaction that changed only its session, if anything.
-            Some(Doubt::Commit(None))
-                if self.relay.state.work.only_reads()
-                    || !(effects.contains(Effects::NOTIFY) || self.has_foreign_tables) =>
-            {
+            Some(Doubt::Commit(None)) if self.relay.state.work.ends_before_commit() => {
                 self.settle(
                     !may_have_lost && !effects.intersects(Effects::READABLE),
                     may_have_lost,
                 );
             }
-            Some(_) => self.end(EndReason::CommitUnknown),
+            Some(_) => self.end_in_doubt(),
         }
     }
 
-    fn may_have_committed_remotely(&self) -> bool {
-        let is_foreign_commit = self.relay.doubt().is_some() && self.has_foreign_tables;
-        !self.relay.state.work.only_reads()
-            && (is_foreign_commit || self.relay.may_have_written_remotely())
+    fn end_in_doubt(&mut self) {
+        let cause = self.relay.state.blocker.as_ref();
+        let detail = cause.map(|it| format!("The transaction may have used {it}."));
+        self.end_with(EndReason::CommitUnknown, detail.unwrap_or_default());
     }
 
     /// Reports the outcome of the request in flight, and starts to restore the session.
@@ -198,8 +194,8 @@ impl Session {
         if has_committed {
             self.relay.confirm_commit(&mut self.out.client);
             (self.outcome, self.answered_at) = (KeepReason::Committed, self.received_at);
-        } else if self.may_have_committed_remotely() {
-            return self.end(EndReason::CommitUnknown);
+        } else if self.relay.may_have_committed_remotely() {
+            return self.end_in_doubt();
         } else if let Some(reason) = may_have_lost
             .then_some(EndReason::PossibleDataLoss)
             .or_else(|| self.obstacle())

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::calls::Calls;
 use super::lexer::Token;
 use super::modes::Modes;
+use super::objects::Objects;
 use super::work::Work;
 
 bitflags::bitflags! {
@@ -28,14 +28,10 @@ bitflags::bitflags! {
         const RELEASE = 1 << 9;
         /// Runs a prepared statement.
         const EXECUTE = 1 << 10;
-        /// Sends a notification, for which a transaction ID is assigned only at commit.
-        const NOTIFY = 1 << 11;
         /// May lower `synchronous_commit`. This counts only where the server cannot be asked.
-        const ASYNC_COMMIT = 1 << 12;
-        /// May commit on another server, like `dblink`.
-        const REMOTE_WRITE = 1 << 13;
+        const ASYNC_COMMIT = 1 << 11;
         /// Runs code that the lexer does not understand, and so may change any state.
-        const OPAQUE = 1 << 14;
+        const OPAQUE = 1 << 12;
     }
 }
 
@@ -61,7 +57,10 @@ pub(crate) struct Changes {
     pub(crate) name_parameters: BTreeSet<(usize, bool)>,
     pub(crate) modes: Modes,
     pub(crate) work: Work,
-    pub(crate) calls: Calls,
+    /// The functions that it may call.
+    pub(crate) calls: Objects,
+    /// The tables that it may use. Any word may be the name of one.
+    pub(crate) tables: Objects,
 }
 
 impl Changes {
@@ -69,6 +68,7 @@ impl Changes {
         self.effects |= other.effects;
         self.work |= other.work;
         self.calls.merge(&other.calls);
+        self.tables.merge(&other.tables);
         for name in &other.names {
             self.add_name(name.clone());
         }
@@ -120,15 +120,4 @@ impl Changes {
 /// Custom settings are missing from `pg_settings`, and can only be read by name.
 pub(crate) fn is_custom_setting(name: &[u8]) -> bool {
     name.contains(&b'.')
-}
-
-/// Hashes a function name regardless of case and encoding (FNV-1a).
-pub(crate) fn name_hash(name: &[u8]) -> u32 {
-    let bytes = name
-        .iter()
-        .take(IDENTIFIER_BYTES_MAX)
-        .take_while(|it| it.is_ascii());
-    bytes.fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193)
-    })
 }

@@ -1,20 +1,20 @@
 //! Tells from the words of a statement whether it can commit, and which session state it may
 //! change. There is no grammar here: the words only say what to read back from the server.
 
-mod calls;
 mod dynamic;
 mod effects;
 mod lexer;
 mod modes;
+mod objects;
 mod scanner;
 #[cfg(test)]
 mod tests;
 mod work;
 
-pub(crate) use calls::Calls;
-pub(crate) use effects::{Changes, Effects, is_custom_setting, name_hash};
+pub(crate) use effects::{Changes, Effects, is_custom_setting};
 pub(crate) use lexer::Dialect;
 pub(crate) use modes::Modes;
+pub(crate) use objects::{Object, Objects, Use};
 pub(crate) use work::Work;
 
 use lexer::{Lexer, Token};
@@ -89,9 +89,12 @@ impl Summary {
 
 /// Analyzes a query string.
 pub(crate) fn analyze(text: &[u8], dialect: Dialect) -> Summary {
-    let mut calls = Calls::default();
-    let on_call = &mut |hash| calls.insert(hash);
-    let (mut lexer, mut scanner) = (Lexer::new(text, dialect), Scanner::new(dialect, on_call));
+    let (mut calls, mut tables) = (Objects::default(), Objects::default());
+    let on_use = &mut |object: Object| match object.how {
+        Use::Call => calls.insert(object),
+        Use::Read | Use::Write => tables.insert(object),
+    };
+    let (mut lexer, mut scanner) = (Lexer::new(text, dialect), Scanner::new(dialect, on_use));
     let mut summary: Option<Summary> = None;
     loop {
         let mut rest = lexer.clone();
@@ -113,7 +116,7 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect) -> Summary {
         changes: scanner.finish(),
         ..summary.unwrap_or_default()
     };
-    summary.changes.calls = calls;
+    (summary.changes.calls, summary.changes.tables) = (calls, tables);
     summary.changes.modes.is_unknown |= summary.kind == Kind::Unpredictable;
     if summary.deallocates.is_some() {
         summary.changes.effects -= Effects::PREPARED;
@@ -121,14 +124,14 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect) -> Summary {
     summary
 }
 
-/// Finds the changes that the body of a function may make. `on_call` gets the [`name_hash`] of each
-/// function that it may call.
+/// Finds the changes that the body of a function may make. `on_use` gets each object that it
+/// may use.
 pub(crate) fn analyze_function(
     source: &[u8],
     language: &[u8],
-    on_call: &mut dyn FnMut(u32),
+    on_use: &mut dyn FnMut(Object),
 ) -> Changes {
-    let mut scanner = Scanner::new(Dialect::default(), on_call);
+    let mut scanner = Scanner::new(Dialect::default(), on_use);
     scanner.scan_body(source, language, 1);
     scanner.finish()
 }

@@ -1,8 +1,9 @@
 //! Finds the words by which a statement or a function may change session state.
 
 use super::dynamic::{self, IDENTIFIER_GAP, TEXT_GAP};
-use super::effects::{Changes, Effects, IDENTIFIER_BYTES_MAX, is_custom_setting, name_hash};
+use super::effects::{Changes, Effects, IDENTIFIER_BYTES_MAX, is_custom_setting};
 use super::lexer::{Dialect, Lexer, Token};
+use super::objects::{Object, Use};
 use super::work::Work;
 
 /// How deep code inside strings is followed.
@@ -27,17 +28,17 @@ pub(super) struct Scanner<'a> {
     dialect: Dialect,
     /// In PL/pgSQL, `INTO` names a variable, and `EXECUTE` runs a string.
     is_plpgsql: bool,
-    on_call: &'a mut dyn FnMut(u32),
+    on_use: &'a mut dyn FnMut(Object),
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(dialect: Dialect, on_call: &'a mut dyn FnMut(u32)) -> Self {
+    pub(super) fn new(dialect: Dialect, on_use: &'a mut dyn FnMut(Object)) -> Self {
         Self {
             changes: Changes::default(),
             has_parameters: false,
             dialect,
             is_plpgsql: false,
-            on_call,
+            on_use,
         }
     }
 
@@ -105,6 +106,8 @@ impl<'a> Scanner<'a> {
         // The token before the current, possibly qualified, name.
         let mut before_name = START;
         let mut is_copy = false;
+        // A table that is written comes after the word that writes.
+        let mut work = Work::empty();
         let (mut effects, mut has_bind, mut updates) = (Effects::empty(), depth == 0, false);
         while let Some(token) = lexer.next().filter(|it| *it != START) {
             if ![token, previous].contains(&Token::Other(b'.')) {
@@ -121,14 +124,24 @@ impl<'a> Scanner<'a> {
                     if depth > 0 && is_computed_code(token, before_name, lexer) {
                         effects |= Effects::OPAQUE;
                     }
+                    let how = if work.contains(Work::WRITE) {
+                        Use::Write
+                    } else {
+                        Use::Read
+                    };
+                    (self.on_use)(Object::new(how, word));
+                    if depth > 0 && !is_constant(word) {
+                        work |= Work::ANY_TABLE;
+                    }
                     let word = lowercase(word, &mut buffer);
                     if is_first {
+                        work |= Work::of_command(word);
                         self.scan_command(word, lexer.clone(), depth);
                         has_bind &= word != b"prepare";
                         is_copy |= word == b"copy";
                     }
                     updates |= word == b"update";
-                    self.changes.work |= Work::of_word(word, previous, self.is_plpgsql);
+                    work |= Work::of_word(word, previous, self.is_plpgsql);
                     match word {
                         b"execute" if self.is_plpgsql => self.scan_execute(lexer.clone(), depth),
                         b"temp" | b"temporary" if self.is_plpgsql && previous.is_any(&["into"]) => {
@@ -139,7 +152,7 @@ impl<'a> Scanner<'a> {
                 }
                 Token::Other(b'(') => {
                     if let Some(name) = previous.identifier() {
-                        (self.on_call)(name_hash(name));
+                        (self.on_use)(Object::new(Use::Call, name));
                         let name = lowercase(name, &mut buffer);
                         self.changes.work |= Work::of_call(name);
                         match name {
@@ -159,6 +172,7 @@ impl<'a> Scanner<'a> {
             }
             previous = token;
         }
+        self.changes.work |= work;
         self.changes.effects |= effects;
     }
 
@@ -186,7 +200,6 @@ impl<'a> Scanner<'a> {
     }
 
     fn scan_command(&mut self, command: &[u8], mut rest: Lexer<'_>, depth: u8) {
-        self.changes.work |= Work::of_command(command);
         let effects = match command {
             b"begin" | b"start" if depth == 0 => return self.changes.modes.scan(rest),
             b"do" => return self.scan_do(rest, depth),
@@ -202,7 +215,6 @@ impl<'a> Scanner<'a> {
             b"unlisten" | b"close" | b"drop" => Effects::RELEASE,
             b"prepare" | b"deallocate" => Effects::PREPARED,
             b"listen" => Effects::LISTEN,
-            b"notify" => Effects::NOTIFY,
             b"load" if matches!(rest.next(), Some(Token::String(_) | Token::Dollar(_))) => {
                 Effects::UNTRACKED
             }
@@ -293,8 +305,6 @@ fn function_effects(name: &[u8]) -> Effects {
             Effects::TEMPORARY
         }
         b"pg_drop_replication_slot" => Effects::RELEASE,
-        b"pg_notify" => Effects::NOTIFY,
-        b"dblink" | b"dblink_exec" => Effects::REMOTE_WRITE,
         b"query_to_xml" | b"query_to_xml_and_xmlschema" | b"ts_stat" => Effects::OPAQUE,
         b"set_limit" => Effects::SETTINGS,
         b"setseed"

@@ -14,7 +14,7 @@ pub(crate) use settings::Parameters;
 use crate::batch::{Batch, Response};
 use crate::functions::Functions;
 use crate::reason::EndReason;
-use crate::sql::{Calls, Changes, Effects, Kind, Summary, Work, analyze};
+use crate::sql::{Changes, Effects, Kind, Objects, Summary, Work, analyze};
 use crate::wire::{Message, OWN_NAME, Writer};
 use settings::Settings;
 
@@ -60,7 +60,9 @@ pub(crate) struct State {
     /// What the open transaction may have done.
     pub(crate) uncommitted: Effects,
     pub(crate) work: Work,
-    transaction_calls: Calls,
+    objects: Objects,
+    /// The table or function that prevents its replay.
+    pub(crate) blocker: Option<String>,
     /// What earlier transactions may have changed since it was read.
     stale: Effects,
     /// The last attempt to read `stale` failed, and nothing has changed since.
@@ -69,7 +71,7 @@ pub(crate) struct State {
     permanent: Effects,
     /// What `EXECUTE` may do: the changes of everything that was ever prepared.
     executable: Changes,
-    calls: Calls,
+    calls: Objects,
     /// A commit could not be preceded by a query for `synchronous_commit`.
     has_unchecked_commits: bool,
     /// A statement has run since all state was last read, so a function may have changed it.
@@ -98,7 +100,8 @@ impl State {
     pub(crate) fn note(&mut self, changes: &Changes) {
         self.has_run = true;
         self.work |= changes.work;
-        self.transaction_calls.merge(&changes.calls);
+        self.objects.merge(&changes.calls);
+        self.objects.merge(&changes.tables);
         let mut effects = self.resolve(changes.effects);
         for name in &changes.names {
             effects |= self.settings.track(name);
@@ -145,8 +148,14 @@ impl State {
         self.forget_transaction();
     }
 
+    /// Like [`Self::end_transaction`], if the open transaction may be the same one or a new one.
+    pub(crate) fn blur_transaction(&mut self) {
+        self.mark_stale(self.uncommitted);
+        self.work |= Work::UNKNOWN;
+    }
+
     pub(crate) fn forget_transaction(&mut self) {
-        (self.uncommitted, self.work, self.transaction_calls) = Default::default();
+        (self.uncommitted, self.work, self.objects, self.blocker) = Default::default();
     }
 
     /// The state before the open transaction, which began with the statements in `prepared`.
@@ -222,13 +231,13 @@ impl State {
     /// Accounts for the functions that may have run. The session cannot move if one of them has an
     /// effect in `unknowable`.
     pub(crate) fn note_functions(&mut self, functions: &Functions, unknowable: Effects) {
-        self.work = functions.total_work(self.work, &self.transaction_calls);
+        let (work, blocker) = functions.reach.total(self.work, &self.objects);
+        (self.work, self.blocker) = (work, blocker.or_else(|| self.blocker.take()));
         for function in functions.reachable(&self.calls) {
             // A deferred trigger runs after the setting was read.
             if self.has_unchecked_commits || function.is_implicit {
                 self.permanent |= function.effects & Effects::ASYNC_COMMIT;
             }
-            self.uncommitted |= function.effects & (Effects::NOTIFY | Effects::REMOTE_WRITE);
             if self.resolve(function.effects).intersects(unknowable) {
                 self.suspect = Some(function.name.clone());
             }

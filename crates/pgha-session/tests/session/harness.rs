@@ -16,7 +16,7 @@ const BODIES: &str = "|Sa\0|P\0|\0a\0\0\0\0\x01\0\0\0\x03a.b\0\0|\0\0\0\0\0|I|T|
     client_encoding\0SJIS\0|standard_conforming_strings\0off\0|VERROR\0C26000\0\0|VFATAL\0C57P02\0\0|\
     VFATAL\0C28000\0\0|VWARNING\0RSyncRepWaitForLSN\0\0|\0\0\0\x05salt|\0\0\0\x0aSCRAM-SHA-256\0\0";
 const COLUMNS: &str =
-    "setting|prepared|held|listen|a|a.b|f|t|plpgsql|role|statement_timeout|PREPARE a";
+    "setting|prepared|held|listen|a|a.b|f|r|plpgsql|role|statement_timeout|PREPARE a";
 const STEPS_MAX: usize = 100_000;
 
 struct Input<'a>(&'a [u8]);
@@ -73,8 +73,8 @@ impl<'a> Input<'a> {
             0 => self.text(COLUMNS).to_vec(),
             _ => self.sql(),
         };
-        let columns = [self.text(COLUMNS), &second, self.text(COLUMNS), b"t"].map(value);
-        let count = self.pick(&[3, 4]);
+        let columns = [self.text(COLUMNS), &second, self.text(COLUMNS), b"u", b""].map(value);
+        let count = self.pick(&[3, 4, 5]);
         message(
             b'D',
             [vec![0, count], columns[..count.into()].concat()].concat(),

@@ -21,6 +21,8 @@ pub(super) struct Dialogue<'a> {
     pub(super) cluster: Cluster,
     /// The codes of the session's events.
     pub(super) events: Vec<&'static str>,
+    /// The object that prevented the last replay.
+    pub(super) blocker: Option<String>,
     server: &'a Server,
     connection: Option<Connection>,
     is_identified: bool,
@@ -34,6 +36,7 @@ impl<'a> Dialogue<'a> {
             session: Session::new(&wire::startup(), options),
             cluster: Cluster::formed(),
             events: Vec::new(),
+            blocker: None,
             server,
             connection: None,
             is_identified: false,
@@ -139,7 +142,10 @@ impl<'a> Dialogue<'a> {
             match event {
                 Event::Kept(reason) => self.events.push(reason.code()),
                 Event::Ended(reason, _) => self.events.push(reason.code()),
-                Event::Replay(outcome) => self.events.push(outcome.code()),
+                Event::Replay(outcome, blocker) => {
+                    self.events.push(outcome.code());
+                    self.blocker = blocker;
+                }
                 Event::Started(_) | Event::ReadFunctions(_) => {}
             }
         }

@@ -165,7 +165,7 @@ impl Run<'_> {
             match event {
                 Event::Started(_) => self.is_started = true,
                 Event::ReadFunctions(functions) => self.database.functions = Some(functions),
-                Event::Replay(outcome) => self.trace.push(format!("replay: {outcome:?}")),
+                Event::Replay(outcome, _) => self.trace.push(format!("replay: {outcome:?}")),
                 Event::Kept(reason) => self.outcomes.push(reason.code()),
                 Event::Ended(reason, _) => self.outcomes.push(reason.code()),
             }

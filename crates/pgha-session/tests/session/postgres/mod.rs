@@ -6,6 +6,7 @@ mod dialogue;
 mod driver;
 mod ledger;
 mod random;
+mod reach;
 mod replay;
 mod scenarios;
 mod script;

@@ -7,7 +7,7 @@ use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
 use crate::wire::{message, shutdown_error};
 
-fn connect(server: &Server) -> Dialogue<'_> {
+pub(super) fn connect(server: &Server) -> Dialogue<'_> {
     Dialogue::new(
         server,
         Options {
@@ -124,6 +124,7 @@ fn transactions_with_other_effects_are_not_replayed() {
         ("SELECT pg_try_advisory_xact_lock(1)", "lock"),
         ("SELECT claim()", "lock"),
         ("LOCK t", "lock"),
+        ("TRUNCATE t", "lock"),
         ("COPY t TO PROGRAM 'cat >/dev/null'", "external_effect"),
         ("SELECT setval('t_a_seq', 5)", "external_effect"),
         ("SELECT file_fdw_validator('{}', 0)", "external_effect"),
