@@ -46,7 +46,7 @@ end_reasons! {
     LoginFailed => "login_failed", "08006", "pgha proxy could not log in to the new server";
     RestoreFailed => "restore_failed", "08006", "its settings could not be restored on the new server";
     Timeout => "timeout", "08006", "no server became available in time";
-    Canceled => "canceled", "57014", "it canceled several requests that waited for a server";
+    Canceled => "canceled", "57014", "it canceled requests that were waiting for a server";
     TooMuchInput => "too_much_input", "54000", "it sent more than 256 MiB while it waited for a server";
     ProxyShutdown => "proxy_shutdown", "57P01", "pgha proxy is shutting down";
     MissingSync => "missing_sync", "08P01", "its driver sent a query without the Sync that must follow an error";
@@ -94,7 +94,9 @@ pub enum ReplayOutcome {
     Succeeded,
     /// It ran again, and was rolled back because a result differed.
     DifferentResult,
-    /// A cancel request, a timeout or another failure came in between.
+    /// It had changed or locked rows, and another transaction may have changed them since.
+    PossibleConflict,
+    /// A cancel request, a timeout, a planned stop or another failure came in between.
     Interrupted,
     /// Its requests exceeded 1 MiB.
     TooLarge,
@@ -118,6 +120,7 @@ impl ReplayOutcome {
     pub const ALL: &[Self] = &[
         Self::Succeeded,
         Self::DifferentResult,
+        Self::PossibleConflict,
         Self::Interrupted,
         Self::TooLarge,
         Self::Lock,
@@ -133,6 +136,7 @@ impl ReplayOutcome {
         match self {
             Self::Succeeded => "succeeded",
             Self::DifferentResult => "different_result",
+            Self::PossibleConflict => "possible_conflict",
             Self::Interrupted => "interrupted",
             Self::TooLarge => "too_large",
             Self::Lock => "lock",

@@ -1,6 +1,6 @@
 //! The relay's part in a replay.
 
-use super::{Doubt, Relay};
+use super::{Doubt, Relay, Status};
 use crate::reason::ReplayOutcome;
 use crate::recording::Recording;
 use crate::state::PreparedStatements;
@@ -34,6 +34,11 @@ impl Relay {
             holds_commits: true,
             ..Self::default()
         })
+    }
+
+    /// Whether a request of the proxy's own would run in the open transaction, and not end it.
+    pub(crate) fn accepts_own_request(&self) -> bool {
+        self.status == Status::InBlock && self.pending.is_empty() && !self.request.has_failed
     }
 
     /// Makes the server send what it has yet to answer. Returns false if it waits for the client.

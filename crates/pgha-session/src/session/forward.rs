@@ -54,8 +54,8 @@ impl Session {
     }
 
     /// Whether the client's requests wait in the proxy.
-    pub(super) const fn holds_requests(&self) -> bool {
-        !self.is_attached() || self.is_replaying()
+    pub(super) fn holds_requests(&self) -> bool {
+        !self.is_attached() || self.is_replaying() || self.is_paused()
     }
 
     /// Whether more bytes may be read from the server.
@@ -173,8 +173,8 @@ impl Session {
             self.input.forward_all(&mut self.out.server);
         }
         while !matches!(self.phase, Phase::Closed) && self.process_client_message() {}
-        self.has_canceled_batch &= self.is_client_waiting();
-        if self.has_canceled_batch && self.holds_requests() && self.relay.doubt().is_none() {
+        self.has_canceled_requests &= self.is_client_waiting();
+        if self.has_canceled_requests && self.holds_requests() && self.relay.doubt().is_none() {
             self.end(EndReason::Canceled);
         }
         if self.is_client_gone {
@@ -286,7 +286,8 @@ impl Session {
         if self.relay.is_idle() && !self.input.is_forwarding() {
             self.act_while_idle();
         }
-        let can_answer = matches!(self.phase, Phase::Relaying) || self.relay.is_local();
+        let can_answer =
+            (matches!(self.phase, Phase::Relaying) && !self.is_paused()) || self.relay.is_local();
         match self.input.peek() {
             Ok(Some(message)) if message.tag() == b'X' => {
                 if !self.relay.awaits_response() {

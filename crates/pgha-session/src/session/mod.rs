@@ -20,7 +20,7 @@ use crate::relay::Relay;
 use crate::sql::Effects;
 use crate::state::Parameters;
 use crate::wire::{Output, Reader, Writer};
-use replay::Replay;
+use replay::{Destination, Replay};
 
 /// The proxy's options that affect a session.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,6 +50,8 @@ pub enum Need {
     Functions,
     /// The cluster's history: [`Session::judge`].
     History,
+    /// Its turn at [`Session::replay_position`]: [`Session::take_turn`].
+    Turn,
     /// The remaining bytes are to be sent, and both connections closed.
     Close,
 }
@@ -105,6 +107,7 @@ enum Question {
         is_xid_exact: bool,
     },
     Restore,
+    Conflicts,
 }
 
 /// The current server connection.
@@ -122,8 +125,7 @@ struct Connection {
     /// It has the session's state, and serves the client.
     is_attached: bool,
     has_answered: bool,
-    /// Whether the changes that led to this server allow a replay.
-    allows_replay: bool,
+    destination: Destination,
     leave: Option<Leave>,
     /// See [`Session::set_grace`].
     has_grace: bool,
@@ -164,9 +166,11 @@ pub struct Session {
     answered_at: Mono,
     last_error: String,
     is_client_gone: bool,
-    /// The client has canceled several requests, and still waits for some of them.
-    has_canceled_batch: bool,
+    /// The client has canceled requests that the proxy cannot fail, and still waits for them.
+    has_canceled_requests: bool,
     is_shutting_down: bool,
+    /// See [`Session::set_yielding`].
+    is_yielding: bool,
     events: VecDeque<Event>,
 }
 
@@ -195,8 +199,9 @@ impl Session {
             answered_at: Mono::ZERO,
             last_error: String::new(),
             is_client_gone: false,
-            has_canceled_batch: false,
+            has_canceled_requests: false,
             is_shutting_down: false,
+            is_yielding: false,
             events: VecDeque::new(),
         };
         if startup.get(4..6) != Some(&[0, 3]) {
@@ -209,13 +214,14 @@ impl Session {
     }
 
     /// What the session waits for.
-    pub const fn need(&self) -> Need {
+    pub fn need(&self) -> Need {
         match self.phase {
             Phase::Disconnected => Need::Server,
             Phase::AwaitingFunctions => Need::Functions,
             Phase::AwaitingHistory => Need::History,
             Phase::Terminated(_) => Need::ShutdownCheck,
             Phase::Closed => Need::Close,
+            Phase::Relaying if self.awaits_turn() => Need::Turn,
             Phase::LoggingIn(_) | Phase::Asking(..) | Phase::Relaying | Phase::Passing => {
                 Need::Nothing
             }
@@ -279,6 +285,17 @@ impl Session {
         self.connection.has_grace = has_grace;
     }
 
+    /// While this is set, no unanswered or new request starts, so that replays get their locks first.
+    pub fn set_yielding(&mut self, is_yielding: bool) {
+        if std::mem::replace(&mut self.is_yielding, is_yielding) && !is_yielding {
+            self.advance();
+        }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_yielding && !self.relay.is_busy()
+    }
+
     /// Terminates the session at its next idle point.
     pub fn shut_down(&mut self) {
         self.is_shutting_down = true;
@@ -294,12 +311,14 @@ impl Session {
         // Of several requests, the first may be the `BEGIN` or `SET ROLE` that the others rely on.
         let is_alone =
             self.input.is_empty() || (!self.relay.is_sent() && self.input.has_one_request());
+        // Only an error on the server could abort a transaction that is still open there.
+        let is_held = self.relay.is_idle() || !(self.is_attached() || self.relay.is_busy());
+        let is_stuck = self.is_paused() && !is_held && !self.input.is_empty();
         let is_passing = matches!(self.phase, Phase::Passing);
-        self.has_canceled_batch |= !is_alone && !is_passing;
+        self.has_canceled_requests |= (!is_alone || is_stuck) && !is_passing;
         if self.is_attached() && (self.relay.forward_cancel() || is_passing) {
             return Some(&self.connection.cancel_key);
         }
-        let is_held = self.relay.is_idle() || (self.holds_requests() && !self.relay.is_busy());
         if is_held && self.input.has_one_request() {
             self.relay.cancel_held_request();
         }

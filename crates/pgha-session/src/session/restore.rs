@@ -60,7 +60,7 @@ impl Session {
         match question {
             Question::Identity => self.handle_identity(responses),
             Question::Functions => match responses.iter().find_map(|it| it.error.as_ref()) {
-                Some(error) => self.use_functions(&Functions::unreadable(error)),
+                Some(error) => self.use_functions(&Arc::new(Functions::unreadable(error))),
                 None => {
                     let functions = Arc::new(Functions::parse(&first.rows, &responses[1].rows));
                     self.use_functions(&functions);
@@ -88,11 +88,12 @@ impl Session {
                 _ => self.end(EndReason::CommitUnknown),
             },
             Question::Restore => self.finish_restore(responses),
+            Question::Conflicts => self.finish_conflict_check(first),
         }
     }
 
     /// Answers [`Need::Functions`](super::Need). With `None`, the session reads them itself.
-    pub fn provide_functions(&mut self, functions: Option<&Functions>) {
+    pub fn provide_functions(&mut self, functions: Option<&Arc<Functions>>) {
         if matches!(self.phase, Phase::AwaitingFunctions) {
             match functions {
                 Some(functions) => self.use_functions(functions),
@@ -101,7 +102,7 @@ impl Session {
         }
     }
 
-    fn use_functions(&mut self, functions: &Functions) {
+    fn use_functions(&mut self, functions: &Arc<Functions>) {
         let unknowable = match (self.options.trusts_functions, self.is_attached()) {
             (true, _) => Effects::empty(),
             (false, true) => Effects::UNTRACKED,
@@ -112,6 +113,7 @@ impl Session {
             let (parts, batch) = self.relay.state.read(Some(functions));
             self.ask(Question::State(parts, true), batch);
         } else {
+            self.connection.destination.functions = Some(Arc::clone(functions));
             self.phase = Phase::AwaitingHistory;
         }
     }
@@ -143,7 +145,8 @@ impl Session {
                 xids,
                 allows_replay,
             } => {
-                self.connection.allows_replay = allows_replay;
+                let destination = &mut self.connection.destination;
+                (destination.allows_replay, destination.new_from) = (allows_replay, xids.new_from);
                 self.resolve_commit(may_have_lost, xids);
             }
         }

@@ -169,6 +169,12 @@ impl State {
         state
     }
 
+    /// Whether the open transaction may have changed or locked existing rows.
+    pub(crate) fn may_lock_rows(&self, functions: &Functions) -> bool {
+        let (work, _) = functions.reach.total(self.work, &self.objects);
+        work.contains(Work::ROW_LOCKS)
+    }
+
     /// See [`Summary::is_plain_read`].
     pub(crate) const fn has_only_plain_reads(&self) -> bool {
         self.uncommitted.is_empty() && Work::TABLES.contains(self.work)

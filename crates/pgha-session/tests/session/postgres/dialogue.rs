@@ -78,7 +78,12 @@ impl<'a> Dialogue<'a> {
     /// Loses the server, with whatever has not been exchanged yet.
     pub(super) fn cut(&mut self) {
         self.connection.take().map(Connection::close);
-        self.cluster.promote(Retained::Synchronous, Some(u64::MAX));
+        let next_xid = self
+            .server
+            .log_in()
+            .query("SELECT pg_snapshot_xmax(pg_current_snapshot())");
+        self.cluster
+            .promote(Retained::Synchronous, Some(next_xid[0]));
         self.session.server_lost();
     }
 
@@ -106,6 +111,7 @@ impl<'a> Dialogue<'a> {
                 session.connected(None);
             }
             (Need::Functions, _) => session.provide_functions(None),
+            (Need::Turn, _) => session.take_turn(),
             (Need::History, _) => session.judge(&self.cluster.history),
             (Need::Nothing, Some(connection)) if !session.for_server().is_empty() => {
                 connection.send(session.for_server());

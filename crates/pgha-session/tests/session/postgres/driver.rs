@@ -139,7 +139,8 @@ impl Run<'_> {
             Need::ShutdownCheck => self.session.resolve_termination(true),
             Need::Functions => self
                 .session
-                .provide_functions(self.database.functions.as_deref()),
+                .provide_functions(self.database.functions.as_ref()),
+            Need::Turn => self.session.take_turn(),
             Need::History => {
                 self.session.judge(&self.cluster.history);
                 assert_ne!(self.session.need(), Need::History);

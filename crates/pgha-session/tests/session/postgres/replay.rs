@@ -46,7 +46,7 @@ fn a_transfer_commits_only_with_the_balance_that_its_client_has_read() {
                     break;
                 }
                 admin.query(&format!(
-                    "UPDATE accounts SET balance = balance + {deposit} WHERE id = 1"
+                    "UPDATE accounts SET balance = balance + {deposit} WHERE id = 1 AND {deposit} <> 0"
                 ));
                 let moved = i64::from(client.finish().contains("C(COMMIT)"));
                 assert_eq!(
@@ -217,6 +217,12 @@ fn a_canceled_request_never_starts_later() {
         client.session.cancel();
         assert_eq!(client.fail_over(), expected);
     }
+    let mut client = connect(&server);
+    client.run(&["BEGIN"]);
+    client.session.set_yielding(true);
+    client.session.receive_from_client(&statement);
+    client.session.cancel();
+    assert_eq!(client.finish(), "E(57014)");
     assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
 }
 
@@ -239,4 +245,69 @@ fn a_statement_that_a_planned_stop_interrupts_does_not_run_again() {
             assert_eq!(client.fail_over(), "E(40001) Z(I)", "{sql}");
         }
     }
+}
+
+/// On one server, the other write would have waited, and would be the last.
+#[test]
+fn no_replay_gets_past_a_write_that_would_have_waited_for_it() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query(
+        "CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 0);
+         CREATE FUNCTION reset() RETURNS void LANGUAGE sql AS 'UPDATE t SET a = 1';
+         CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM reset(); RETURN NULL; END';
+         CREATE TABLE log (a int); CREATE TABLE audited (a int);
+         CREATE TRIGGER touch AFTER INSERT ON audited EXECUTE FUNCTION touch()",
+    );
+    let (update, conflict) = ("UPDATE t SET a = 1", "possible_conflict");
+    for (answered, unanswered, expected) in [
+        (update, "SELECT 1", conflict),
+        ("SELECT id FROM t FOR UPDATE", update, conflict),
+        (
+            "INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET a = 1",
+            "SELECT 1",
+            conflict,
+        ),
+        ("SELECT reset()", "SELECT 1", conflict),
+        ("INSERT INTO audited VALUES (1)", "SELECT 1", conflict),
+        ("INSERT INTO log VALUES (1)", update, "succeeded"),
+        ("UPDATE t SET a = 1 WHERE id = 2", update, "succeeded"),
+    ] {
+        for (other, expected) in [
+            ("UPDATE t SET a = 2", expected),
+            ("BEGIN; UPDATE t SET a = 2; ROLLBACK", "succeeded"),
+        ] {
+            let mut client = connect(&server);
+            client.run(&["BEGIN", answered]);
+            client.cut_during(&extended(unanswered), 0);
+            admin.query(other);
+            client.finish();
+            assert_eq!(client.events[0], expected, "{answered}; {other}");
+        }
+    }
+}
+
+#[test]
+fn only_the_answered_statements_run_while_other_sessions_replay() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE t AS SELECT 0 a; CREATE SEQUENCE starts");
+    let mut client = connect(&server);
+    client.run(&["BEGIN", "UPDATE t SET a = 1"]);
+    assert_eq!(client.session.replay_position(), None);
+    client.cut_during(&simple("SELECT nextval('starts')"), 0);
+    client.session.set_yielding(true);
+    assert!(client.session.replay_position().is_some());
+    while client.session.replay_position().is_some() {
+        client.step();
+    }
+    assert!(client.session.for_server().is_empty());
+    assert!(
+        admin
+            .query("SELECT a FROM t FOR UPDATE SKIP LOCKED")
+            .is_empty()
+    );
+    assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
+    client.session.set_yielding(false);
+    assert_eq!(client.finish(), "D(2) C(SELECT 1) Z(T)");
 }
