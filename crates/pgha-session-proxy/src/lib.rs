@@ -10,6 +10,7 @@ mod accept;
 mod config;
 mod driver;
 mod metrics;
+mod order;
 mod poll;
 mod registry;
 mod shared;

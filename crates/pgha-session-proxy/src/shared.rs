@@ -13,6 +13,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 
 use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::order::ReplayQueue;
 use crate::registry::Registry;
 use crate::takeover::CancelRelay;
 use crate::view::View;
@@ -70,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) waiting_turns: Arc<Semaphore>,
     pub(crate) early_turns: Arc<Semaphore>,
     pub(crate) restore_turns: Arc<Semaphore>,
+    pub(crate) replay_turns: Arc<Semaphore>,
+    pub(crate) replays: Arc<ReplayQueue>,
     pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
     /// Whether a server is shutting down.
     pub(crate) shutdowns: Cache<ServerId, bool>,
@@ -97,6 +100,8 @@ impl Shared {
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
             early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MAX)),
             restore_turns: Arc::new(Semaphore::new(RESTORING_IDLE_MAX)),
+            replay_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
+            replays: Arc::default(),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
         }

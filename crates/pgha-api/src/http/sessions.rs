@@ -25,6 +25,7 @@ const REASON_BYTES_MAX: usize = 32;
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()
         .route("/sessions", get(status))
+        .route("/sessions/replayed", get(replayed))
         .route("/sessions/running", get(running))
 }
 
@@ -36,6 +37,7 @@ struct Poll {
     /// The version of the status that the proxy has.
     seen: Option<u64>,
     drained: Option<u64>,
+    replays: bool,
     restoring: u64,
     kept: u64,
     /// `REASON:COUNT,...`
@@ -56,6 +58,8 @@ impl Poll {
         ProxyReport {
             drained: self.drained,
             is_restoring: self.restoring > 0,
+            replays: self.replays,
+            replayed: None,
             counts: SessionCounts {
                 kept: self.kept,
                 ended: ended.collect(),
@@ -99,6 +103,27 @@ fn wal_sample(http: &HttpState, status: &MemberStatus, arrived: Mono) -> Option<
         flush: wal.flush,
         insert: wal.insert,
     })
+}
+
+#[derive(Deserialize)]
+struct Replayed {
+    proxy: u64,
+    /// The start time of the new primary.
+    server: i64,
+}
+
+/// A proxy has replayed its answered statements. The response waits for the other proxies.
+async fn replayed(
+    State(http): State<HttpState>,
+    Extension(slot): Extension<ConnectionSlot>,
+    Query(Replayed { proxy, server }): Query<Replayed>,
+) -> Json<()> {
+    let proxies = &http.node.session_proxies;
+    proxies.record_replayed(proxy, server);
+    if slot.move_to_proxies() {
+        proxies.until_replayed().await;
+    }
+    Json(())
 }
 
 /// The start time of PostgreSQL, or `null` if it is shutting down or stopped. A shutdown and

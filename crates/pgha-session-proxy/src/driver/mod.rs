@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use crate::config::MemberAddress;
 use crate::metrics::Counted;
+use crate::order::Ticket;
 use crate::registry::{CancelRequest, Registration};
 use crate::shared::{CacheEntry, Shared, now};
 use crate::sockets::Sockets;
@@ -48,6 +49,7 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     view: watch::Receiver<Arc<View>>,
     registration: Registration,
+    ticket: Ticket,
     port: PortKind,
     peer: SocketAddr,
     session: Session,
@@ -78,6 +80,7 @@ impl Driver {
         Box::new(Self {
             view: shared.view.subscribe(),
             registration: Registration::new(&shared.registry, id),
+            ticket: Ticket::new(&shared.replays, id),
             shared,
             port,
             peer,
@@ -139,7 +142,7 @@ impl Driver {
         drop(running);
         self.handle_events();
         (self.turn, self.functions, self.search) = (None, None, None);
-        drop((self.registration, self.established));
+        drop((self.registration, self.ticket, self.established));
         self.sockets.flush(&self.session).await;
         self.sockets.client
     }
