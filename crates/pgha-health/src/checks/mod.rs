@@ -5,6 +5,7 @@ mod collation;
 mod commit_status;
 mod external_replication;
 mod locks;
+mod replay;
 mod scrub;
 mod wraparound;
 
@@ -48,6 +49,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = poll_sessions(monitor, session) => failed,
         failed = external_replication::watch(monitor, session) => failed,
         failed = commit_status::watch(monitor, session) => failed,
+        failed = replay::watch(monitor, session) => failed,
     };
     tracing::debug!(%error, "could not monitor sessions");
     if error.is_corruption() {
@@ -58,6 +60,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     wraparound::report(monitor, &[], None);
     external_replication::clear(monitor);
     commit_status::clear(monitor);
+    replay::clear(monitor);
 }
 
 async fn poll_sessions(
