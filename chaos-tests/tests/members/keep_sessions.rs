@@ -7,7 +7,9 @@ mod drivers;
 mod failover;
 mod ledger;
 mod login;
+mod order;
 mod planned;
+mod replay;
 mod takeover;
 
 use std::collections::BTreeMap;

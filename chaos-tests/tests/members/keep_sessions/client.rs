@@ -204,13 +204,19 @@ impl Client {
         answer.text().with_context(|| sql.to_owned())
     }
 
+    /// Returns the connection of the cancel request, which is closed once that has been handled.
+    pub(super) async fn send_cancel(&self) -> anyhow::Result<TcpStream> {
+        let request = [&CANCEL_REQUEST.to_be_bytes(), self.cancel_key.as_slice()].concat();
+        let mut stream = self.target.stream(TIMEOUT).await?;
+        stream.write_all(&message(b"", &request)).await?;
+        Ok(stream)
+    }
+
     /// Cancels the pending request, and expects the session to stay open.
     pub(super) async fn cancel(&mut self) -> anyhow::Result<()> {
-        let request = [&CANCEL_REQUEST.to_be_bytes(), self.cancel_key.as_slice()].concat();
         // A cancel request has no effect if it overtakes the statement.
         for _ in 0..3 {
-            let mut stream = self.target.stream(TIMEOUT).await?;
-            stream.write_all(&message(b"", &request)).await?;
+            let mut stream = self.send_cancel().await?;
             let _closed = timeout(TIMEOUT, stream.read_u8()).await?;
             if timeout(CANCEL_INTERVAL, self.stream.fill_buf())
                 .await
