@@ -48,6 +48,12 @@ impl ContactState {
             .map_or(self.listening_since, |at| at.max(self.listening_since))
     }
 
+    /// Whether a pause of this process may restart the silence, after one did so at `last`. Only one
+    /// does per silence, or a host that is short of CPU time would never replace a lost leader.
+    pub(crate) fn excuses_pause(&self, last: Option<Mono>) -> bool {
+        last.is_none() || self.at > last
+    }
+
     pub(crate) fn presence(&self, now: Mono, lease: Duration) -> LeaderPresence {
         if self.gone.is_some() {
             return LeaderPresence::Gone;
@@ -290,5 +296,17 @@ mod tests {
         leader_contact.record_commit(&vote, Some(&id(2, 7)));
         leader_contact.record_commit(&vote, Some(&id(2, 5)));
         assert_eq!(leader_contact.current().commit, Some(7));
+    }
+
+    #[test]
+    fn only_one_pause_restarts_a_silence() {
+        let (contact, pause) = (
+            LeaderContact::new(Some(1), Mono::ZERO),
+            Mono::from_millis(500),
+        );
+        assert!(contact.current().excuses_pause(None));
+        assert!(!contact.current().excuses_pause(Some(pause)));
+        contact.record_message(&Vote::new(1, 1), Mono::from_millis(600));
+        assert!(contact.current().excuses_pause(Some(pause)));
     }
 }

@@ -40,6 +40,8 @@ pub(crate) struct ElectionTask {
     /// The vote at the last step.
     vote: Vote,
     heartbeats: HeartbeatControl,
+    /// When a pause last restarted the timer.
+    restarted_at: Option<Mono>,
 }
 
 impl ElectionTask {
@@ -52,6 +54,7 @@ impl ElectionTask {
             term_seen: 0,
             was_follower: false,
             heartbeats: HeartbeatControl::default(),
+            restarted_at: None,
         }
     }
 
@@ -81,7 +84,9 @@ impl ElectionTask {
     /// still be queued in its sockets.
     fn detect_pause(&mut self, planned: Mono) {
         let now = clock::now();
-        if now.since(planned) > LEASE / 2 {
+        let contact = self.core.leader_contact.current();
+        if now.since(planned) > LEASE / 2 && contact.excuses_pause(self.restarted_at) {
+            self.restarted_at = Some(now);
             tracing::warn!(late = ?now.since(planned), "this process was paused; restarting the Raft election timer");
             self.core.leader_contact.reset_silence(now);
             self.timer = ElectionTimer::new(random_jitter());
