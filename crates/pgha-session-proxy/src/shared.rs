@@ -53,8 +53,8 @@ impl<K: Ord, T> Cache<K, T> {
     }
 }
 
-/// A server, with the names of a database and a user.
-pub(crate) type DatabaseKey = (Option<ServerId>, [Vec<u8>; 2]);
+/// A server, whether sessions are leaving it, and the names of a database and a user.
+pub(crate) type DatabaseKey = (Option<ServerId>, bool, [Vec<u8>; 2]);
 
 pub(crate) struct Shared {
     pub(crate) config: Config,

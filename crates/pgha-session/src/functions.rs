@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::batch::{Batch, Row};
+use crate::batch::{Batch, Response, Row};
 use crate::reach::{Builder, DEPENDENCIES, Reach};
 use crate::sql::{
     Changes, Effects, Object, Objects, Use, Work, analyze_function, is_custom_setting,
@@ -66,10 +66,11 @@ impl Functions {
     /// The statements for [`Self::parse`].
     pub const QUERIES: [&str; 2] = [SOURCES, DEPENDENCIES];
 
-    /// Has one response for each of [`Self::QUERIES`].
-    pub(crate) fn query() -> Batch {
+    /// Has one response for each of [`Self::QUERIES`]. A session that `is_leaving` has no
+    /// transaction to judge, and saves the time of the second.
+    pub(crate) fn query(is_leaving: bool) -> Batch {
         let mut batch = Batch::default();
-        for sql in Self::QUERIES {
+        for sql in &Self::QUERIES[..if is_leaving { 1 } else { 2 }] {
             batch.disable_timeout();
             // The estimated cost is high, and compiling would take longer than the query.
             batch
@@ -168,6 +169,16 @@ impl Functions {
             with_effects: all,
             settings,
             reach: reach.finish(),
+        }
+    }
+
+    pub(crate) fn from_responses(responses: &[Response]) -> Self {
+        match responses {
+            [sources, dependencies] => Self::parse(&sources.rows, &dependencies.rows),
+            _ => Self {
+                reach: Reach::unknown(),
+                ..Self::parse(&responses[0].rows, &[])
+            },
         }
     }
 

@@ -103,7 +103,7 @@ impl Driver {
             }
             Task::LockFunctions => {
                 let names = ["database", "user"].map(|it| self.session.parameter(it).to_vec());
-                let key = (self.session.server(), names);
+                let key = (self.session.server(), self.session.is_attached(), names);
                 Box::pin(async move { Done::Functions(shared.functions.lock(key).await) })
             }
         }

@@ -70,7 +70,8 @@ pub enum Leave {
 pub enum Event {
     /// The client is logged in, and has received this cancel key.
     Started(Vec<u8>),
-    /// The session has read the functions of its database, which others can use too.
+    /// The session has read the functions of its database, which others can use too. If it is
+    /// attached, they suit only attached sessions.
     ReadFunctions(Arc<Functions>),
     /// The session continues on a new connection.
     Kept(KeepReason),

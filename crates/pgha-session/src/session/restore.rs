@@ -62,7 +62,7 @@ impl Session {
             Question::Functions => match responses.iter().find_map(|it| it.error.as_ref()) {
                 Some(error) => self.use_functions(&Arc::new(Functions::unreadable(error))),
                 None => {
-                    let functions = Arc::new(Functions::parse(&first.rows, &responses[1].rows));
+                    let functions = Arc::new(Functions::from_responses(responses));
                     self.use_functions(&functions);
                     self.events.push_back(Event::ReadFunctions(functions));
                 }
@@ -97,7 +97,7 @@ impl Session {
         if matches!(self.phase, Phase::AwaitingFunctions) {
             match functions {
                 Some(functions) => self.use_functions(functions),
-                None => self.ask(Question::Functions, Functions::query()),
+                None => self.ask(Question::Functions, Functions::query(self.is_attached())),
             }
         }
     }

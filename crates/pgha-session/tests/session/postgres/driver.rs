@@ -165,6 +165,7 @@ impl Run<'_> {
         while let Some(event) = self.session.next_event() {
             match event {
                 Event::Started(_) => self.is_started = true,
+                Event::ReadFunctions(_) if self.session.is_attached() => {}
                 Event::ReadFunctions(functions) => self.database.functions = Some(functions),
                 Event::Replay(outcome, _) => self.trace.push(format!("replay: {outcome:?}")),
                 Event::Kept(reason) => self.outcomes.push(reason.code()),
