@@ -44,8 +44,6 @@ impl Effects {
 /// How many setting names are tracked.
 const NAMES_MAX: usize = 1024;
 const NAME_BYTES_MAX: usize = 1024;
-/// PostgreSQL truncates identifiers to this length.
-pub(super) const IDENTIFIER_BYTES_MAX: usize = 63;
 
 /// The changes that a statement may make to its session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The functions and tables that statements may use.
 
-use super::effects::IDENTIFIER_BYTES_MAX;
-
+/// PostgreSQL truncates identifiers to this length.
+pub(super) const IDENTIFIER_BYTES_MAX: usize = 63;
 const WORDS: usize = 64;
 
 /// How a statement uses an object.

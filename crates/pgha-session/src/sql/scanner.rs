@@ -1,9 +1,9 @@
 //! Finds the words by which a statement or a function may change session state.
 
 use super::dynamic::{self, IDENTIFIER_GAP, TEXT_GAP};
-use super::effects::{Changes, Effects, IDENTIFIER_BYTES_MAX, is_custom_setting};
+use super::effects::{Changes, Effects, is_custom_setting};
 use super::lexer::{Dialect, Lexer, Token};
-use super::objects::{Object, Use};
+use super::objects::{IDENTIFIER_BYTES_MAX, Object, Use};
 use super::work::Work;
 
 /// How deep code inside strings is followed.
