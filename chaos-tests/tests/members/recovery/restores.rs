@@ -234,3 +234,17 @@ async fn a_second_copy_with_the_same_name_gets_another_timeline() -> Result<()> 
     cluster.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_test_restore_runs_beside_a_restore_that_awaits_inspection() -> Result<()> {
+    // Both run on the only replica.
+    let cluster = with_backup(options(2)).await?;
+    let port = cluster.read_write("n1")?;
+    port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
+        .await?;
+    ctl(&cluster, "restore --to good").await?;
+    ctl(&cluster, "backup prove").await?;
+    ctl(&cluster, "restore cancel").await?;
+    cluster.finish();
+    Ok(())
+}

@@ -17,7 +17,7 @@ use pgha_pgbackrest::ToolOutput;
 
 use crate::recovery::start::RestoreStart;
 use crate::recovery::tablespaces::TABLESPACES;
-use crate::recovery::{CLONE_PORT, Recovery};
+use crate::recovery::{Purpose, Recovery};
 
 /// pgBackRest keeps this file in a directory while it restores there, and accepts `--delta` then.
 const MANIFEST_FILE: &str = "backup.manifest";
@@ -99,7 +99,7 @@ pub(super) fn prepare_recovery(recovery: &Recovery) -> Result<(), FileError> {
     remove_durably(
         &recovery
             .socket_dir
-            .join(format!(".s.PGSQL.{CLONE_PORT}.lock")),
+            .join(format!(".s.PGSQL.{}.lock", Purpose::Clone.port())),
     )?;
     remove_durably(&recovery.data_dir.join("postmaster.pid"))?;
     remove_durably(&recovery.data_dir.join("standby.signal"))?;

@@ -104,6 +104,18 @@ pub(crate) enum Purpose {
     CatchUp,
 }
 
+impl Purpose {
+    /// Names the instance's socket, which is next to that of the live PostgreSQL. A preview keeps
+    /// running during clones and restore tests.
+    pub(crate) const fn port(self) -> u16 {
+        match self {
+            Self::Preview | Self::NewCluster => 1,
+            Self::Clone | Self::CatchUp => 2,
+            Self::RestoreTest => 3,
+        }
+    }
+}
+
 /// Where replay stops.
 #[derive(Clone, Debug)]
 pub(crate) enum StopPoint {
@@ -137,10 +149,6 @@ impl StopPoint {
     }
 }
 
-/// The port of the recovery instance, whose socket is next to that of the live PostgreSQL.
-pub(crate) const PORT: u16 = 1;
-/// The port while a replica replays archived WAL. A preview may be running beside it.
-pub(crate) const CLONE_PORT: u16 = 2;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// pgBackRest writes long errors into the same log.
@@ -220,7 +228,12 @@ impl RecoveryInstance {
             .arg("--host")
             .arg(&self.recovery.socket_dir);
         let user = self.recovery.find_superuser().await;
-        command.args(["--port", &PORT.to_string(), "--username", &user]);
+        command.args([
+            "--port",
+            &self.recovery.purpose.port().to_string(),
+            "--username",
+            &user,
+        ]);
         // Restrictive session defaults set by users must not make a good backup appear broken.
         let options = SESSION_OPTIONS
             .iter()
@@ -279,7 +292,7 @@ impl Recovery {
     pub(crate) fn session_options(&self) -> SessionOptions {
         SessionOptions {
             socket_dir: self.socket_dir.clone(),
-            port: PORT,
+            port: self.purpose.port(),
             superuser: self.superuser.clone(),
             major: self.installation.version.major,
             postgres: self.installation.binary("postgres"),

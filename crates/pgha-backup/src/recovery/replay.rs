@@ -18,8 +18,7 @@ use tokio::time::Instant;
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::{ResolvedTarget, gap_error};
 use crate::recovery::{
-    CLONE_PORT, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance,
-    ReplayEnd, StopPoint,
+    PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance, ReplayEnd, StopPoint,
 };
 use crate::repository::cluster_file::LIBRARIES;
 use crate::repository::timeline::TimelineHistory;
@@ -174,10 +173,7 @@ impl Recovery {
             .map_err(|error| error.to_string())?;
         if matches!(self.purpose, Purpose::Clone | Purpose::CatchUp) {
             // The member's log settings may hide the progress.
-            postmaster
-                .set("shared_buffers", "128MB")
-                .set("port", CLONE_PORT)
-                .supervise();
+            postmaster.set("shared_buffers", "128MB").supervise();
             // By restart_after_crash and data_sync_retry the next sidecar recognises this server as
             // pgha's, and stops it.
             postmaster.set_all([("data_sync_retry", "off"), ("fsync", "on")]);
@@ -276,7 +272,7 @@ impl Recovery {
             .listen_privately(&self.socket_dir, &self.socket_dir.join(HBA_FILE))?
             .detach_from_cluster()
             .log_to_stderr()
-            .set("port", PORT)
+            .set("port", self.purpose.port())
             .set_all([
                 ("unix_socket_permissions", "0700"),
                 ("ident_file", "/dev/null"),

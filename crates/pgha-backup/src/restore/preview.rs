@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::ResolvedTarget;
-use crate::recovery::{PORT, Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
+use crate::recovery::{Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
 use crate::repository::timeline::TimelineHistory;
 use crate::requests::archive_all;
 use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now, tasks};
@@ -242,11 +242,12 @@ async fn stage(
     *backups.preview.lock().await = Some(running);
     Ok(format!(
         "{name} restored the data as of {} next to its live data. Inspect it on that host, as the \
-         OS user that runs pgha: `psql -h {} -p {PORT} -U {} DATABASE`. Then run `pgha-ctl \
+         OS user that runs pgha: `psql -h {} -p {} -U {} DATABASE`. Then run `pgha-ctl \
          restore accept` to replace the cluster's data with it, or `pgha-ctl restore cancel` to \
          discard it",
         restore_record.until,
         node.config.run_dir().display(),
+        Purpose::Preview.port(),
         recovery.find_superuser().await,
     ))
 }
