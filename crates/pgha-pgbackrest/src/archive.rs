@@ -155,10 +155,13 @@ impl ArchiveCommand {
         let pushed = match is_renamed {
             true if name.len() != SEGMENT_CHARS => return Outcome::Done,
             true => self.push_as(&format!("{name}{RENAMED}{first}")),
-            // With `archive-async`, pgBackRest would push every waiting file.
+            // With `archive-async`, pgBackRest pushes every waiting file in order, and stops at the
+            // first failure. A history file, which PostgreSQL offers out of order, would time out.
             false => self.push(
                 &self.data_dir.join(&self.file),
-                waiting_names(&self.data_dir).any(|it| is_taken(&it)),
+                name.ends_with(".history")
+                    || failing_since(&self.directory).is_some()
+                    || waiting_names(&self.data_dir).any(|it| is_taken(&it)),
             ),
         };
         match pushed {
