@@ -1,5 +1,5 @@
 //! `pgha reset`: turns a member's data back into that of a plain server, from which a new cluster
-//! forms. It is the way back if the data is intact, but the Raft stores are lost or do not accept it.
+//! forms. It recovers a cluster whose data is intact, but whose Raft stores are lost or reject it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

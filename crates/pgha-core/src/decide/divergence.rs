@@ -53,7 +53,7 @@ pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> b
 }
 
 /// Whether a rewind may destroy diverged WAL with this many commits, although it could not be saved.
-/// With synchronous replication, no client was told of them, or an operator has accepted their loss.
+/// With synchronous replication, they were never acknowledged, or an operator has accepted their loss.
 pub fn may_rewind_unsaved(state: &ClusterState, commits: Option<u64>) -> bool {
     let settings = &state.settings;
     commits == Some(0)
