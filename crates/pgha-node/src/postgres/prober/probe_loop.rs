@@ -1,33 +1,30 @@
-//! Watches the running PostgreSQL through a session of its own.
+//! Connects to PostgreSQL, and probes it at an interval that depends on its state.
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
+use pgha_core::decide::CATCH_UP_TIMEOUT;
 use pgha_core::{Mono, TimelineId};
 use pgha_data::control::ControlData;
 use pgha_data::files::blocking_io;
-use pgha_data::{WalTail, postmaster, timeline, wait_for_recovery_exit, wait_for_removal};
+use pgha_data::{postmaster, timeline, wait_for_recovery_exit};
 use pgha_guard::clock;
 use pgha_postgres::session::WalPositions;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
-use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::logins::{LoginHang, LoginProbe};
-use super::probe_results::{
+use super::shared::{ProbeReport, ReportCallback, Shared};
+use crate::postgres::LocalPostgres;
+use crate::postgres::logins::{LoginHang, LoginProbe};
+use crate::postgres::probe_results::{
     Detached, LockHolders, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors,
     translate,
 };
-use super::recovery::Recovery;
-use super::shutdown::watch_shutdown;
-use super::slot_copies::SLOT_SYNC_MIN_VERSION;
-use super::{CurrentRun, LocalPostgres};
-use crate::lease::HolderShared;
+use crate::postgres::recovery::Recovery;
+use crate::postgres::slot_copies::SLOT_SYNC_MIN_VERSION;
 
 /// Probe interval for a streaming standby. Only its WAL position may change, and an election
 /// rereads that.
@@ -39,174 +36,8 @@ const BLOCKED_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay between attempts to connect to a PostgreSQL that is starting.
 const MIN_CONNECT_DELAY: Duration = Duration::from_millis(10);
 const MAX_CONNECT_DELAY: Duration = Duration::from_millis(100);
-/// PostgreSQL logs a FATAL line for each connection attempt while it starts, so none is made for
-/// this long. Later attempts tell a long recovery from a hang.
-const QUIET_START_MAX: Duration = Duration::from_secs(3);
-/// Longer for a cluster's first primary, which no other member could replace if it hung.
-const QUIET_FIRST_START_MAX: Duration = Duration::from_secs(30);
 /// A login or probe is abandoned and retried after this time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What the prober saw.
-#[derive(Clone, Debug)]
-pub enum ProbeReport {
-    /// PostgreSQL answered on the existing session. Includes the login hang if a primary admits no
-    /// new clients.
-    Answer(Box<Probe>, Option<LoginHang>),
-    /// PostgreSQL is alive but refused a session or query with this message.
-    Refusal(String),
-    /// PostgreSQL is running but has not answered since the given time.
-    Silent {
-        since: Mono,
-        error: String,
-        is_timeout: bool,
-    },
-    /// A test login failed with this system error, or logins work again.
-    Login(Option<String>),
-    /// PostgreSQL does not accept sessions yet, and its recovery has advanced to this step.
-    RecoveryProgress(String),
-    /// A shutdown, or the checkpoint before it, has advanced.
-    ShutdownProgress,
-    /// `standby.signal` is gone: PostgreSQL is being promoted, or was no standby.
-    LeftRecovery,
-    /// The data directory is gone.
-    Removed,
-    /// This many sessions were terminated because they blocked WAL replay.
-    ReplayUnblocked(u64),
-}
-
-/// Receives the prober's reports.
-type ReportCallback = Arc<dyn Fn(ProbeReport) + Send + Sync>;
-
-/// A running prober. It stops when dropped.
-pub struct Prober {
-    _tasks: JoinSet<()>,
-    watches_shutdown: watch::Sender<bool>,
-    shared: Arc<Shared>,
-}
-
-/// What the tasks of a prober and the agent share. Times are in nanoseconds.
-struct Shared {
-    holder: Arc<HolderShared>,
-    probe_requested: Notify,
-    tail: Arc<Mutex<WalTail>>,
-    flush_interval: AtomicU64,
-    probe_interval: AtomicU64,
-    watches_locks: AtomicBool,
-    unblocks_replay: AtomicBool,
-    /// When the primary last reported how far it has flushed.
-    flush_read_at: AtomicU64,
-}
-
-impl Prober {
-    /// Starts probing a newly started PostgreSQL. For a cluster's first primary, also checks the
-    /// data's collations.
-    pub fn start(
-        server: &Arc<LocalPostgres>,
-        holder: Arc<HolderShared>,
-        flush_interval: Duration,
-        is_first_primary: bool,
-        reports: impl Fn(ProbeReport) + Send + Sync + 'static,
-    ) -> Self {
-        *server.run.lock() = CurrentRun::default();
-        let reports: ReportCallback = Arc::new(reports);
-        let shared = Arc::new(Shared {
-            holder,
-            probe_requested: Notify::new(),
-            tail: Arc::new(Mutex::new(WalTail::new(&server.layout))),
-            flush_interval: AtomicU64::new(nanos(flush_interval)),
-            probe_interval: AtomicU64::new(u64::MAX),
-            watches_locks: AtomicBool::default(),
-            unblocks_replay: AtomicBool::default(),
-            flush_read_at: AtomicU64::default(),
-        });
-        let mut tasks = JoinSet::new();
-        let (watched, report) = (Arc::clone(server), Arc::clone(&reports));
-        tasks.spawn(async move {
-            wait_for_removal(&watched.layout.data_dir).await;
-            report(ProbeReport::Removed);
-        });
-        let (watches_shutdown, is_wanted) = watch::channel(false);
-        let report = Arc::clone(&reports);
-        tasks.spawn(watch_shutdown(
-            server.layout.data_dir.clone(),
-            is_wanted,
-            move || report(ProbeReport::ShutdownProgress),
-        ));
-        let report = Arc::clone(&reports);
-        let run = ProbeLoop {
-            logins: LoginProbe::start(Arc::clone(server), move |error| {
-                report(ProbeReport::Login(error));
-            }),
-            server: Arc::clone(server),
-            shared: Arc::clone(&shared),
-            reports,
-            needs_collation_check: is_first_primary,
-            silent_since: None,
-            refusal: None,
-            wal_reader: JoinSet::new(),
-            recovery: JoinSet::new(),
-        };
-        tasks.spawn(run.run(match is_first_primary {
-            true => QUIET_FIRST_START_MAX,
-            false => QUIET_START_MAX,
-        }));
-        Self {
-            _tasks: tasks,
-            watches_shutdown,
-            shared,
-        }
-    }
-
-    /// Probes more often than usual, because commits or a handover wait for the result.
-    pub fn set_probe_interval(&self, interval: Option<Duration>) {
-        let interval = nanos(interval.unwrap_or(Duration::MAX));
-        if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
-            self.probe_now();
-        }
-    }
-
-    /// Has the next probe terminate the sessions that block replay. A job may hold the worker's session.
-    pub fn unblock_replay(&self) {
-        self.shared.unblocks_replay.store(true, Ordering::Release);
-    }
-
-    /// Turns [`Probe::lock_holders`] on or off.
-    pub fn watch_locks(&self, is_wanted: bool) {
-        self.shared
-            .watches_locks
-            .store(is_wanted, Ordering::Release);
-    }
-
-    /// Turns [`ProbeReport::ShutdownProgress`] on or off.
-    pub fn watch_shutdown(&self, is_wanted: bool) {
-        self.watches_shutdown
-            .send_if_modified(|it| std::mem::replace(it, is_wanted) != is_wanted);
-    }
-
-    /// Sets the lease renewal interval. The flush position that a primary reports to its voters
-    /// must be at least that fresh (P3).
-    pub fn set_renew_interval(&self, interval: Duration) {
-        let interval = nanos(interval);
-        if self.shared.flush_interval.swap(interval, Ordering::AcqRel) != interval {
-            self.probe_now();
-        }
-    }
-
-    /// The newest WAL of the primary that was watched.
-    pub fn tail(&self) -> Arc<Mutex<WalTail>> {
-        Arc::clone(&self.shared.tail)
-    }
-
-    /// Asks for a probe at once, as something has changed.
-    pub fn probe_now(&self) {
-        self.shared.probe_requested.notify_one();
-    }
-}
-
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
-}
 
 async fn wait_for_start(data_dir: &Path) {
     // Read on another thread, so that a hung disk cannot block the caller's timeout.
@@ -219,7 +50,7 @@ async fn wait_for_start(data_dir: &Path) {
     }
 }
 
-struct ProbeLoop {
+pub(super) struct ProbeLoop {
     server: Arc<LocalPostgres>,
     shared: Arc<Shared>,
     reports: ReportCallback,
@@ -238,7 +69,29 @@ struct ProbeLoop {
 }
 
 impl ProbeLoop {
-    async fn run(mut self, quiet_for: Duration) {
+    pub(super) fn new(
+        server: &Arc<LocalPostgres>,
+        shared: Arc<Shared>,
+        reports: ReportCallback,
+        is_first_primary: bool,
+    ) -> Self {
+        let report = Arc::clone(&reports);
+        Self {
+            logins: LoginProbe::start(Arc::clone(server), move |error| {
+                report(ProbeReport::Login(error));
+            }),
+            server: Arc::clone(server),
+            shared,
+            reports,
+            needs_collation_check: is_first_primary,
+            silent_since: None,
+            refusal: None,
+            wal_reader: JoinSet::new(),
+            recovery: JoinSet::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, quiet_for: Duration) {
         let (began, mut recovery) = (clock::now(), Recovery::new());
         let _ = tokio::time::timeout(quiet_for, wait_for_start(&self.server.layout.data_dir)).await;
         loop {
@@ -396,7 +249,7 @@ impl ProbeLoop {
         }
     }
 
-    /// Carries out [`Prober::unblock_replay`].
+    /// Carries out [`super::Prober::unblock_replay`].
     async fn unblock_replay(&self, session: &Session, probe: &pgha_postgres::Probe) {
         if self.shared.unblocks_replay.swap(false, Ordering::AcqRel) && probe.is_replay_blocked() {
             match session
