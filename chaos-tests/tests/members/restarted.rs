@@ -54,6 +54,32 @@ async fn a_new_sidecar_votes_and_grants_while_the_old_postgresql_hangs() -> anyh
     Ok(())
 }
 
+/// A WAL receiver fetches such a file from an upstream that was restored to an earlier time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_starts_despite_the_history_file_of_another_branch() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    let [primary, replica] = primary_first(&cluster).await?;
+    cluster.direct(&primary)?.run("CHECKPOINT").await?;
+    let restarted = "SELECT timeline_id FROM pg_control_checkpoint()";
+    let standby = cluster.direct(&replica)?;
+    wait::until("a restartpoint on timeline 2", TIMEOUT, || async {
+        standby.run("CHECKPOINT").await?;
+        anyhow::ensure!(standby.value::<i32>(restarted).await? == 2);
+        Ok(())
+    })
+    .await?;
+    let member = cluster.member_mut(&replica)?;
+    member.kill(Component::Node)?;
+    let file = member.postgres_directory().join("pg_wal/00000003.history");
+    fs::write(file, "1\t0/1000000\tbefore 2027-01-04 13:59:18+00\n")?;
+    member.start()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    cluster.finish();
+    Ok(())
+}
+
 /// Pids are reused after a host or container restart. PostgreSQL considers its old postmaster alive
 /// if any process of the same user has that pid, even a thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

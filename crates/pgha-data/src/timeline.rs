@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::{Lsn, TimelineId};
 
-use crate::files::{At, FileError, names_in, read_if_present, sync_directory, write_atomically};
+use crate::files::{
+    At, FileError, names_in, read_if_present, remove_durably, sync_directory, write_atomically,
+};
 
 pub use partial::remove_partial_segments;
 pub use short::keep_first_segment;
@@ -167,6 +169,27 @@ pub fn unblock_timelines(
     }
     sync_directory(&data_dir.join("pg_wal"))?;
     Ok(removed)
+}
+
+/// Removes the newest history files if their timelines do not continue the data, which has reached
+/// `reached` on timeline `own`. A WAL receiver fetches such files from an upstream that was restored or
+/// promoted elsewhere. A standby would target the newest at its next start, and never become consistent.
+pub fn remove_foreign_histories(
+    data_dir: &Path,
+    own: TimelineId,
+    reached: Lsn,
+) -> Result<(), TimelineError> {
+    let histories = histories(data_dir)?.into_iter().rev();
+    for (timeline, _) in histories.filter(|(timeline, bytes)| *timeline > own && *bytes > 0) {
+        let continues = |it: &Ancestor| it.timeline == own && it.switch >= reached;
+        match read_history(data_dir, timeline) {
+            Ok(ancestors) if !ancestors.iter().any(continues) => {
+                remove_durably(&history_path(data_dir, timeline))?;
+            }
+            Ok(_) | Err(_) => break,
+        }
+    }
+    Ok(())
 }
 
 /// The highest timeline for which `pg_wal` holds a history file that is not empty.

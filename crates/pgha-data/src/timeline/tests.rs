@@ -50,6 +50,27 @@ fn unblocks_only_above_newest_real_history() {
 }
 
 #[test]
+fn removes_only_the_newest_histories_that_do_not_continue_the_data() {
+    let dir = data_dir();
+    let (sibling, early) = ("1\t0/1000000\tx\n", "1\t0/2000000\tx\n\n2\t0/2FFFFFF\tx\n");
+    let child = "1\t0/2000000\tx\n\n2\t0/3000000\tx\n";
+    let files = [
+        (2, "1\t0/2000000\tx\n"),
+        (3, sibling),
+        (4, child),
+        (5, early),
+        (6, ""),
+        (7, sibling),
+    ];
+    for (timeline, text) in files {
+        write(dir.path(), timeline, text);
+    }
+    remove_foreign_histories(dir.path(), TimelineId(2), Lsn(0x0300_0000)).unwrap();
+    let left = histories(dir.path()).unwrap().into_iter();
+    assert_eq!(Vec::from_iter(left.map(|it| it.0.0)), [2, 3, 4, 6]);
+}
+
+#[test]
 fn reads_what_postgresql_writes() {
     let text = "1\t0/3000060\tno recovery target specified\n\n2\t0/40375A8\tno recovery target specified\n";
     let ancestors = parse_history(TimelineId(3), text).unwrap();

@@ -117,6 +117,8 @@ fn plan(
         StartRole::Standby { .. } => {
             prepare_standby(data_dir)?;
             let control = ControlData::read(&server.installation(), data_dir)?;
+            let reached = control.checkpoint.max(control.min_recovery_end);
+            timeline::remove_foreign_histories(data_dir, control.newest_timeline(), reached)?;
             // Timeline numbers that were blocked for a promotion that never happened would be taken
             // for the recovery target.
             timeline::unblock_timelines(data_dir, control.newest_timeline())?;
