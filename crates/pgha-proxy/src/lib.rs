@@ -1,5 +1,5 @@
-//! The TCP proxy for applications: the read-write and read-only ports, the gate, and the hold
-//! queue.
+//! The TCP proxy for applications: the read-write and read-only ports, the gate, the hold
+//! queue and the login queue.
 //!
 //! Every read-write byte passes the [`Gate`] of the primary's own sidecar, which reads the clock
 //! immediately before each write in either direction (invariant P1). Other members forward to that
@@ -18,7 +18,9 @@ mod balance;
 mod client_map;
 mod gate;
 mod handshake;
+mod held;
 mod limits;
+mod login_queue;
 mod pooler_fence;
 mod ports;
 mod preamble;

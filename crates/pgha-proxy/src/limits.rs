@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 const DESCRIPTORS_PER_SESSION: u64 = 2;
 /// Left to the Raft group, HTTP and the probes when too many clients connect.
 const DESCRIPTORS_RESERVED_MAX: u64 = 256;
+const LOGINS_PER_CORE: usize = 4;
+/// These relay over a million queries a second.
+const WORKERS_MAX: usize = 64;
 
 /// Limits of the ports. The defaults suit any cluster; tests shorten them.
 #[derive(Clone, Debug)]
@@ -23,11 +26,15 @@ pub struct Limits {
     pub startups_per_address_max: usize,
     /// Connections held at a time while no server can serve them.
     pub held_max: usize,
+    /// Logins that have been sent to this host's PostgreSQL and await its first response.
+    pub concurrent_logins: usize,
+    /// Logins that wait for their turn.
+    pub queued_max: usize,
     /// Connections of both ports at a time; beyond it the kernel's backlog holds them.
     pub connections_max: usize,
     /// The timeout for connecting to PostgreSQL or to another sidecar.
     pub connect_timeout: Duration,
-    /// The timeout for the first byte of the server's response.
+    /// A login moves on to another server if this one has answered no login for so long.
     pub answer_timeout: Duration,
     /// The timeout for resolving a host name.
     pub resolve_timeout: Duration,
@@ -42,18 +49,19 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         let connections_max = connections_max();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             startup_timeout: Duration::from_secs(10),
             startups_per_address_max: (connections_max / 2).clamp(1, 1024),
             held_max: 10_000,
+            concurrent_logins: (cores * LOGINS_PER_CORE).clamp(8, 64),
+            queued_max: 10_000,
             connections_max,
             connect_timeout: Duration::from_secs(1),
             answer_timeout: Duration::from_secs(5),
             resolve_timeout: Duration::from_secs(1),
             shutdown_grace: Duration::from_millis(500),
-            workers: std::thread::available_parallelism()
-                .map_or(1, usize::from)
-                .clamp(1, 4),
+            workers: cores.min(WORKERS_MAX),
             trusted_proxies: Vec::new(),
         }
     }

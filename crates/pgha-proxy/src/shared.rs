@@ -4,6 +4,7 @@
 //! Safety does not depend on the supervisor: the check before each write stops the bytes. The
 //! supervisor only makes idle sessions terminate promptly too.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -17,7 +18,9 @@ use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
 use crate::client_map::ClientMap;
 use crate::gate::{BootClock, Gate, GateCell, Permit};
+use crate::held::HeldConnections;
 use crate::limits::{Limits, StartupLimit};
+use crate::login_queue::LoginQueue;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::ClusterTag;
 use crate::resolve::{HostNames, Resolver};
@@ -59,8 +62,14 @@ pub(crate) struct Shared {
     pub(crate) unreachable: Unreachable,
     /// Limits the warnings about unexpected and missing PROXY headers.
     pub(crate) proxy_header_warnings: LogThrottle,
+    /// Limits the warnings about a full login queue.
+    pub(crate) queue_warnings: LogThrottle,
     pub(crate) client_map: Option<Arc<ClientMap>>,
-    /// Wakes held connections. The supervisor increments it after every change of gate, routes or
+    pub(crate) held: HeldConnections,
+    pub(crate) logins: LoginQueue,
+    /// When each server last answered a login, by its name in messages.
+    pub(crate) answered_at: Mutex<HashMap<String, tokio::time::Instant>>,
+    /// Wakes connection attempts. The supervisor increments it after every change of gate, routes or
     /// admission, and is their only listener, so the lease thread never wakes thousands of tasks
     /// itself.
     pub(crate) ticks: watch::Sender<u64>,
@@ -88,6 +97,10 @@ impl Shared {
             pooler_fence,
             routes: wiring.routes,
             cluster: wiring.cluster,
+            held: HeldConnections::default(),
+            logins: LoginQueue::new(&limits),
+            answered_at: Mutex::default(),
+            queue_warnings: LogThrottle::default(),
             limits,
             stats,
             startups,
@@ -158,6 +171,7 @@ impl Shared {
     pub(crate) fn tick(&self) {
         self.ticks
             .send_modify(|count| *count = count.wrapping_add(1));
+        self.held.wake_all();
     }
 
     pub(crate) fn stop(&self) {

@@ -42,7 +42,11 @@ counters! {
     held_now,
     /// Connections that had to wait.
     held_total,
-    /// Connections refused with an error after the hold timeout, or because too many are held.
+    /// Logins that wait for their turn at this host's PostgreSQL.
+    queued_now,
+    /// Logins that had to wait for their turn.
+    queued_total,
+    /// Connections refused with an error after the hold timeout, or because too many wait.
     refused_total,
     /// Connections closed before they were served: garbage, too slow, too many of one address.
     rejected_total,

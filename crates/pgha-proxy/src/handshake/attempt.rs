@@ -3,17 +3,17 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use pgha_core::alias_address::AliasMap;
+use pgha_core::alias_address::{AliasMap, POOLED};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::first_bytes::{Client, write_all};
 use super::plan::{Address, Candidate};
 use super::proxy_header;
 use crate::balance::LoadTicket;
 use crate::gate::Permit;
-use crate::preamble::Origins;
-use crate::preamble::{PortKind, Preamble};
+use crate::login_queue::QueueFull;
+use crate::preamble::{Origins, PortKind, Preamble};
 use crate::protocol::is_cannot_connect_now;
 use crate::relay::Upstream;
 use crate::shared::Shared;
@@ -29,6 +29,58 @@ pub(super) enum AttemptError {
     Client,
     /// The server did not answer; another one may serve the client.
     Server(String),
+    /// The login queue is full.
+    QueueFull,
+}
+
+impl AttemptError {
+    fn named(self, server: &str) -> Self {
+        match self {
+            Self::Server(why) => Self::Server(format!("{server}: {why}")),
+            Self::Client | Self::QueueFull => self,
+        }
+    }
+}
+
+/// Decides how long a login waits for its server's first response. It waits while the server answers
+/// other logins, because giving up would lose its place in the queue.
+struct Waiting {
+    server: String,
+    since: Instant,
+    /// No other server is left to try.
+    is_last_resort: bool,
+}
+
+impl Waiting {
+    fn begin(server: &str, is_last_resort: bool) -> Self {
+        Self {
+            server: server.to_owned(),
+            since: Instant::now(),
+            is_last_resort,
+        }
+    }
+
+    /// Returns when to check again, or why the wait is over.
+    fn check(&self, permit: &Permit, shared: &Shared) -> Result<Instant, AttemptError> {
+        if permit.is_closed() || permit.is_draining() {
+            let why = "no response before the end of the epoch";
+            return Err(AttemptError::Server(why.to_owned()));
+        }
+        let mut limit = shared.limits.answer_timeout;
+        // This member does not see another member's queue advance. But after a network outage, a
+        // new connection is faster than TCP's next retransmission.
+        if self.is_last_resort && !permit.is_silent() {
+            limit = limit.max(shared.routes().hold_timeout);
+        }
+        let answered_at = shared.answered_at.lock().get(&self.server).copied();
+        let deadline = answered_at.map_or(self.since, |at| at.max(self.since)) + limit;
+        match Instant::now() < deadline {
+            true => Ok(deadline),
+            false => Err(AttemptError::Server(format!(
+                "no response within {limit:?}"
+            ))),
+        }
+    }
 }
 
 /// Connects, sends the client's buffered bytes, and waits for the first bytes of the response. The
@@ -36,6 +88,7 @@ pub(super) enum AttemptError {
 pub(super) async fn attempt(
     client: &mut Client,
     candidate: Candidate,
+    is_last_resort: bool,
     shared: &Shared,
 ) -> Result<Upstream, AttemptError> {
     let name = candidate.name.clone();
@@ -45,7 +98,14 @@ pub(super) async fn attempt(
     let own = target.as_ref().and_then(begins);
     // Counted from now on: an application opens many sessions at once.
     let _tried = own.clone().map(LoadTicket::take);
-    let mut result = try_candidate(client, candidate, shared).await;
+    let waiting = Waiting::begin(&name, is_last_resort);
+    let mut result = try_in_turn(client, candidate, &waiting, shared).await;
+    if result.is_ok() {
+        shared
+            .answered_at
+            .lock()
+            .insert(waiting.server, Instant::now());
+    }
     if let Ok(Upstream {
         load: Some(load), ..
     }) = &mut result
@@ -54,7 +114,7 @@ pub(super) async fn attempt(
     }
     match &result {
         Ok(_) if forwarded => count(&shared.stats.forwarded_out_total),
-        Ok(_) | Err(AttemptError::Client) => {}
+        Ok(_) | Err(AttemptError::Client | AttemptError::QueueFull) => {}
         Err(AttemptError::Server(why)) => {
             count(&shared.stats.attempts_failed_total);
             tracing::debug!(%name, %why, "connection attempt failed before the server responded");
@@ -66,9 +126,38 @@ pub(super) async fn attempt(
     result
 }
 
+/// Waits in the login queue first, if the server is this host's PostgreSQL. A pooler does not: many
+/// clients depend on each of its few logins.
+async fn try_in_turn(
+    client: &mut Client,
+    candidate: Candidate,
+    waiting: &Waiting,
+    shared: &Shared,
+) -> Result<Upstream, AttemptError> {
+    if !matches!(candidate.address, Address::Postgres(_)) || client.address() == POOLED {
+        return try_candidate(client, candidate, waiting, shared).await;
+    }
+    let mut ticks = shared.ticks.subscribe();
+    let mut entering = std::pin::pin!(shared.logins.enter(&shared.stats));
+    let turn = loop {
+        let check_at = waiting.check(&candidate.permit, shared);
+        let check_at = check_at.map_err(|error| error.named(&candidate.name))?;
+        tokio::select! {
+            biased;
+            turn = &mut entering => break turn.map_err(|QueueFull| AttemptError::QueueFull)?,
+            more = client.read_more() => { more.map_err(|_| AttemptError::Client)?; }
+            _ = ticks.changed() => {}
+            () = sleep_until(check_at) => {}
+        }
+    };
+    turn.hold_until(try_candidate(client, candidate, waiting, shared))
+        .await
+}
+
 async fn try_candidate(
     client: &mut Client,
     candidate: Candidate,
+    waiting: &Waiting,
     shared: &Shared,
 ) -> Result<Upstream, AttemptError> {
     let Candidate {
@@ -105,17 +194,14 @@ async fn try_candidate(
     let client_entry = match (&address, &shared.client_map, addresses) {
         (Address::Postgres(_), Some(client_map), Some((alias, client))) => {
             let registered = client_map.register(alias, client);
-            let registered = tokio::time::timeout(shared.limits.answer_timeout, registered).await;
+            let registered = timeout(shared.limits.answer_timeout, registered).await;
             Some(registered.map_err(|_| failed(&"its disk is not responding"))?)
         }
         _ => None,
     };
     greeting.extend_from_slice(client.buffered());
-    let answer = exchange(client, &server, &greeting, &permit, shared).await;
-    let answer = answer.map_err(|failure| match failure {
-        AttemptError::Client => AttemptError::Client,
-        AttemptError::Server(why) => failed(&why),
-    })?;
+    let answer = exchange(client, &server, &greeting, (&permit, waiting), shared).await;
+    let answer = answer.map_err(|error| error.named(&name))?;
     Ok(Upstream {
         server,
         answer,
@@ -232,39 +318,34 @@ async fn connect_sidecar(
 }
 
 /// Sends `greeting` and waits for the response. Forwards what the client sends meanwhile.
-pub(super) async fn exchange(
+async fn exchange(
     client: &mut Client,
     server: &TcpStream,
     greeting: &[u8],
-    permit: &Permit,
+    (permit, waiting): (&Permit, &Waiting),
     shared: &Shared,
 ) -> Result<Vec<u8>, AttemptError> {
-    let deadline = Instant::now() + shared.limits.answer_timeout;
     let mut ticks = shared.ticks.subscribe();
     let mut forwarded = client.buffered().len();
     let mut greeted = false;
     loop {
-        if permit.is_closed() || permit.is_draining() {
-            let why = "no response before the end of the epoch";
-            return Err(AttemptError::Server(why.to_owned()));
-        }
+        let check_at = waiting.check(permit, shared)?;
         let unsent = if greeted {
             &client.buffered()[forwarded..]
         } else {
             greeting
         };
         let sending = write_all(server, unsent, || permit.may_pass());
-        tokio::select! {
-            sent = sending => sent.map_err(server_error)?,
-            () = sleep_until(deadline) => return Err(timeout_error(shared)),
-        }
+        let sent = timeout(shared.limits.answer_timeout, sending).await;
+        let sent = sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        sent.map_err(server_error)?;
         greeted = true;
         forwarded = client.buffered().len();
         tokio::select! {
             answer = read_answer(server) => return answer,
             more = client.read_more() => { more.map_err(|_| AttemptError::Client)?; }
             _ = ticks.changed() => {}
-            () = sleep_until(deadline) => return Err(timeout_error(shared)),
+            () = sleep_until(check_at) => {}
         }
     }
 }
@@ -290,11 +371,6 @@ fn server_error(error: io::Error) -> AttemptError {
     AttemptError::Server(error.to_string())
 }
 
-fn timeout_error(shared: &Shared) -> AttemptError {
-    let limit = shared.limits.answer_timeout;
-    AttemptError::Server(format!("no response within {limit:?}"))
-}
-
 /// Continues with a server that has declined to encrypt.
 pub(super) async fn continue_unencrypted(
     client: &mut Client,
@@ -306,7 +382,7 @@ pub(super) async fn continue_unencrypted(
         client,
         &upstream.server,
         &buffered,
-        &upstream.permit,
+        (&upstream.permit, &Waiting::begin("", true)),
         shared,
     )
     .await?;

@@ -9,8 +9,11 @@ use super::first_bytes::Client;
 use super::plan::{Candidate, Plan, plan};
 use super::{Handshake, HandshakeEnd};
 use crate::limits::Limits;
-use crate::protocol::{CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, error_response};
+use crate::protocol::{
+    CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, TOO_MANY_CONNECTIONS, error_response,
+};
 use crate::relay::Upstream;
+use crate::shared::Shared;
 use crate::stats::{Gauge, count};
 use crate::unreachable::{RETRY_FIRST, RETRY_MAX};
 
@@ -23,21 +26,17 @@ pub(super) async fn wait_for_server(
 ) -> Result<Upstream, HandshakeEnd> {
     let started = Instant::now();
     let shared = handshake.shared.clone();
-    let mut ticks = shared.ticks.subscribe();
+    let place = shared.held.join();
     let mut retry = RETRY_FIRST;
     let mut held = None;
     loop {
-        // Mark the state as seen before reading it: a change in between ends the wait below at
-        // once.
-        ticks.borrow_and_update();
         let routes = shared.routes();
         let deadline = started + routes.hold_timeout;
         let (why, again_at) = match declined.take() {
             Some(upstream) => {
                 match continue_unencrypted(&mut handshake.client, upstream, &shared).await {
                     Ok(upstream) => return Ok(upstream),
-                    Err(AttemptError::Client) => return Err(HandshakeEnd::ClientGone),
-                    Err(AttemptError::Server(why)) => (why, Instant::now()),
+                    Err(error) => (retry_reason(error, packet, &shared)?, Instant::now()),
                 }
             }
             None if handshake.client.is_pooled
@@ -53,8 +52,10 @@ pub(super) async fn wait_for_server(
                 Plan::Refuse(why) => return Err(refused(packet, READ_ONLY, why)),
                 Plan::Try(candidates) => match try_each(handshake, candidates).await {
                     Ok(upstream) => return Ok(upstream),
-                    Err(AttemptError::Client) => return Err(HandshakeEnd::ClientGone),
-                    Err(AttemptError::Server(why)) => (why, Instant::now() + retry),
+                    Err(error) => (
+                        retry_reason(error, packet, &shared)?,
+                        Instant::now() + retry,
+                    ),
                 },
             },
         };
@@ -73,10 +74,32 @@ pub(super) async fn wait_for_server(
         let retry_at = again_at.min(deadline);
         loop {
             tokio::select! {
-                _ = ticks.changed() => { retry = RETRY_FIRST; break }
+                () = place.woken() => { retry = RETRY_FIRST; break }
                 () = sleep_until(retry_at) => { retry = (retry * 2).min(RETRY_MAX); break }
                 more = handshake.client.read_more() => { more.map_err(|_| HandshakeEnd::ClientGone)?; }
             }
+        }
+    }
+}
+
+/// Returns why a failed attempt may be repeated, or else how the connection ends.
+pub(super) fn retry_reason(
+    error: AttemptError,
+    packet: FirstPacket,
+    shared: &Shared,
+) -> Result<String, HandshakeEnd> {
+    match error {
+        AttemptError::Server(why) => Ok(why),
+        AttemptError::Client => Err(HandshakeEnd::ClientGone),
+        AttemptError::QueueFull => {
+            let why = format!(
+                "{} logins are already waiting for PostgreSQL: retry later, or use a connection pool",
+                shared.limits.queued_max
+            );
+            if shared.queue_warnings.is_due() {
+                tracing::warn!("refusing connections because {why}");
+            }
+            Err(refused(packet, TOO_MANY_CONNECTIONS, why))
         }
     }
 }
@@ -93,15 +116,22 @@ async fn try_each(
     handshake: &mut Handshake,
     candidates: Vec<Candidate>,
 ) -> Result<Upstream, AttemptError> {
-    let mut last = String::new();
-    for candidate in candidates {
-        match attempt(&mut handshake.client, candidate, &handshake.shared).await {
+    let (mut last, count) = (AttemptError::Server(String::new()), candidates.len());
+    for (number, candidate) in (1..).zip(candidates) {
+        match attempt(
+            &mut handshake.client,
+            candidate,
+            number == count,
+            &handshake.shared,
+        )
+        .await
+        {
             Ok(upstream) => return Ok(upstream),
             Err(AttemptError::Client) => return Err(AttemptError::Client),
-            Err(AttemptError::Server(why)) => last = why,
+            Err(error) => last = error,
         }
     }
-    Err(AttemptError::Server(last))
+    Err(last)
 }
 
 /// How long a client may take to receive the error. The error is small, so only a client that reads

@@ -224,8 +224,8 @@ impl Handshake {
             cancel::send(self.client.buffered(), candidate, &self.shared).await;
             return Err(HandshakeEnd::Cancelled);
         }
-        let upstream = attempt::attempt(&mut self.client, candidate, &self.shared).await;
-        let mut upstream = upstream.map_err(not_served)?;
+        let upstream = attempt::attempt(&mut self.client, candidate, true, &self.shared).await;
+        let mut upstream = upstream.map_err(|error| self.not_served(error, packet))?;
         // What follows a declined offer of encryption is plain. The relay has to see it, because a
         // handover ends sessions between their transactions.
         while is_declined(packet, &upstream.answer) {
@@ -239,11 +239,21 @@ impl Handshake {
             }
             let next =
                 attempt::continue_unencrypted(&mut self.client, upstream, &self.shared).await;
-            upstream = next.map_err(not_served)?;
+            upstream = next.map_err(|error| self.not_served(error, packet))?;
         }
         count(&self.shared.stats.forwarded_in_total);
         let visibility = visibility(packet, self.client.buffered(), size);
         Ok((upstream, visibility))
+    }
+
+    fn not_served(&self, error: AttemptError, packet: FirstPacket) -> HandshakeEnd {
+        match hold::retry_reason(error, packet, &self.shared) {
+            Ok(why) => {
+                tracing::debug!(%why, "could not serve forwarded connection");
+                HandshakeEnd::ForwardRefused
+            }
+            Err(end) => end,
+        }
     }
 
     /// Reads the very first packet. A client that does not send it promptly takes one of its
@@ -278,16 +288,6 @@ impl Handshake {
             visibility,
             &self.worker,
         )
-    }
-}
-
-fn not_served(failed: AttemptError) -> HandshakeEnd {
-    match failed {
-        AttemptError::Client => HandshakeEnd::ClientGone,
-        AttemptError::Server(why) => {
-            tracing::debug!(%why, "could not serve forwarded connection");
-            HandshakeEnd::ForwardRefused
-        }
     }
 }
 

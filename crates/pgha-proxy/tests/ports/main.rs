@@ -5,6 +5,7 @@ mod forward;
 mod gate;
 mod handover;
 mod hold;
+mod login_queue;
 mod pooler;
 mod postgres;
 mod proxy_header;

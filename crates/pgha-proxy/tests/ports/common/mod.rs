@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use client::{Client, GSSAPI, SSL, message, startup};
+pub(crate) use client::{Client, GSSAPI, SSL, message, packet, startup};
 pub(crate) use server::{Behavior, Server};
 
 /// Nothing in these tests takes longer than this unless it is broken.

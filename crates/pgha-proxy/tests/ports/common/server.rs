@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,6 +33,8 @@ pub(crate) enum Behavior {
     ShutsDown,
     /// Accepts and never responds.
     Silent,
+    /// Takes this long for each connection before it accepts the next, like a postmaster's fork.
+    ForksSlowly(Duration),
 }
 
 #[derive(Default)]
@@ -75,6 +78,9 @@ impl Server {
                 recorded.peers.lock().push(peer);
                 recorded.connections.fetch_add(1, Ordering::SeqCst);
                 let behavior = *behavior.lock();
+                if let Behavior::ForksSlowly(delay) = behavior {
+                    tokio::time::sleep(delay).await;
+                }
                 let (recorded, answer) = (Arc::clone(&recorded), Arc::clone(&answer));
                 tokio::spawn(async move { serve(stream, behavior, &recorded, &answer).await });
             }
@@ -128,7 +134,7 @@ async fn serve(
     let mut packet = read_packet(&mut stream, recorded).await?;
     let is_request = |packet: &[u8]| packet.len() == 4 && packet[..2] == 1234_u16.to_be_bytes();
     match behavior {
-        Behavior::Normal => {}
+        Behavior::Normal | Behavior::ForksSlowly(_) => {}
         Behavior::AcceptsEncryption => {
             stream.write_all(b"S").await?;
             return stream.read_u8().await.map(drop);
