@@ -32,6 +32,8 @@ pub(crate) struct Stat {
     mapped_bytes: Option<u64>,
     /// Bit mask of the signals pending for this thread.
     pub(crate) pending_signals: u64,
+    /// The status that waitpid(2) will return, once the process is dead.
+    pub(crate) exit_status: Option<i32>,
 }
 
 impl Stat {
@@ -96,6 +98,7 @@ pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
             .nth(7)
             .and_then(|bits| bits.parse().ok())
             .unwrap_or(0),
+        exit_status: fields.nth(20).and_then(|status| status.parse().ok()),
     })
 }
 

@@ -121,12 +121,14 @@ impl Guard {
             fenced_at: clock::now(),
             killed: BTreeSet::new(),
             poll_at: seen_at,
-            report_stuck_at: seen_at + STUCK_REPORT_DELAY,
+            report_stuck_at: Mono::NEVER,
         };
         self.retiring = None;
         self.suspended = None;
         let spared = self.releasing.as_ref().map(Releasing::pid);
         emptying.kill_round(self.postmaster, spared, &self.board);
+        // Signalling thousands of processes takes a while.
+        emptying.report_stuck_at = clock::now() + STUCK_REPORT_DELAY;
         self.phase = Phase::Emptying(emptying);
     }
 

@@ -8,6 +8,7 @@
 mod channel;
 mod children;
 mod commands;
+mod crash;
 mod emptying;
 mod setup;
 mod successor;
@@ -66,6 +67,7 @@ fn run(mut guard: Guard) -> ExitCode {
         guard.enforce_deadlines();
         guard.handle_signals();
         guard.reap_children();
+        guard.detect_crash();
         guard.handle_commands();
         guard.serve_successors();
         guard.advance();
@@ -286,6 +288,14 @@ impl Guard {
             TreeVerdict::Suspend => {}
             TreeVerdict::Expired => self.begin_emptying(EmptyCause::Deadline, clock::now()),
             TreeVerdict::Escaped => self.begin_emptying(EmptyCause::Escaped, clock::now()),
+        }
+    }
+
+    /// Empties the tree of a primary that has crashed, without waiting for its postmaster.
+    fn detect_crash(&mut self) {
+        let is_primary = self.is_running() && matches!(self.role, Role::Primary(_));
+        if is_primary && self.postmaster.is_some_and(crash::is_going_down) {
+            self.begin_emptying(EmptyCause::PostmasterExited, clock::now());
         }
     }
 
