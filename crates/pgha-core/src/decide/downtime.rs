@@ -201,6 +201,16 @@ fn renewed_at(input: &Input<'_>, epoch: Epoch) -> Option<Mono> {
         .then(|| silent_at - input.state.settings.lease().silent_after())
 }
 
+/// Whether the primary of `entry` may have served although the journal does not say so. It opens before
+/// that is committed unless it needs a standby, and its observers may all have restarted since.
+fn may_have_served(entry: &JournalEntry, next: &JournalEntry) -> bool {
+    let is_lost = matches!(
+        next.cause,
+        Cause::HolderRestarted | Cause::Expired { .. } | Cause::QuorumRecovered { .. }
+    );
+    entry.primary.is_some() && !entry.opened && !entry.is_synchronous && is_lost
+}
+
 /// For how long no primary before that of `epoch` has acknowledged commits, if that is known.
 fn measure(input: &Input<'_>, own: Option<LastWritable>, epoch: Epoch) -> Option<Duration> {
     let reported = input.peers.iter().filter_map(|(name, peer)| {
@@ -223,7 +233,9 @@ fn measure(input: &Input<'_>, own: Option<LastWritable>, epoch: Epoch) -> Option
         let has_served = entry.epoch < epoch && entry.opened && !entry.awaits_writes;
         entry.epoch > newest && (has_served || entry.cause == Cause::ClusterPromoted)
     };
-    if input.state.journal.iter().any(is_unmeasurable) {
+    let journal = &input.state.journal;
+    let mut later = journal.windows(2).filter(|it| it[0].epoch > newest);
+    if journal.iter().any(is_unmeasurable) || later.any(|it| may_have_served(&it[0], &it[1])) {
         return None;
     }
     if let Some((.., age)) = known.iter().find(|(_, last, _)| last.is_firsthand()) {
