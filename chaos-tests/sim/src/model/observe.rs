@@ -53,6 +53,7 @@ impl World {
             n.disk.clean_stop = clean.map(|data| (epoch, data.end()));
         }
         let why = local.health_cause().unwrap_or(why);
+        local.record_failure(now);
         local.record_exit();
         let given_back = epoch.zip(secret);
         if let Some((epoch, secret)) = given_back {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Decision, Input, Rationale, ReceivedReport, commits};
+use super::{Decision, Input, Rationale, ReceivedReport, Tree, commits};
 use crate::downtime::{Basis, LastWritable};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::MemberState;
@@ -122,6 +122,7 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
     let deadlines = local.lease.deadlines.filter(|_| local.lease.epoch == epoch);
     let causes = [
         (!serves).then_some(now),
+        local.failing_since.filter(|_| local.tree == Tree::Empty),
         deadlines.map(|at| at.hold).filter(|at| *at <= now),
         probe
             .map(|it| it.at)

@@ -206,6 +206,8 @@ pub struct Local {
     pub draining_since: Option<Mono>,
     /// When a probe last found more WAL than the one before.
     pub wal_advanced_at: Mono,
+    /// When PostgreSQL first failed to answer, or was seen to crash, since its last answer.
+    pub failing_since: Option<Mono>,
     /// The last answer from the standby cluster's source.
     pub source: Option<ObservedSource>,
     /// Why the source does not answer, if it does not.

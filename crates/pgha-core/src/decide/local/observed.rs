@@ -144,6 +144,7 @@ impl Local {
         if self.upstream.is_some() {
             self.update_receiver(&probe);
         }
+        self.failing_since = None;
         self.update_health(&probe);
         if probe.is_delayed {
             self.delayed_at = Some(probe.at);
@@ -178,6 +179,11 @@ impl Local {
             slot.restart_lsn = slot.restart_lsn.max(before.and_then(|it| it.restart_lsn));
         }
         self.probe = Some(probe);
+    }
+
+    /// Records a sign of a crash. A large server takes seconds to exit, and commits nothing meanwhile.
+    pub fn record_failure(&mut self, at: Mono) {
+        self.failing_since = Some(self.failing_since.map_or(at, |since| since.min(at)));
     }
 
     fn update_health(&mut self, probe: &Probe) {

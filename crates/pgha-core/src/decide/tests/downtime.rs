@@ -33,6 +33,30 @@ fn the_downtime_begins_with_the_last_commit_of_a_drain() {
 }
 
 #[test]
+fn the_downtime_of_a_crash_begins_with_its_first_sign() {
+    let ago = |ms| NOW - Duration::from_millis(ms);
+    for (has_answered_since, expected) in [(false, 1_900), (true, 400)] {
+        let mut scene = super::primary::serving_with(Vec::new());
+        scene.state.level = crate::Level::V0_5;
+        scene.local.last_writable = Some(LastWritable {
+            epoch: Epoch(1),
+            at: NOW,
+            basis: Basis::Serving,
+            downtime_ms: None,
+        });
+        scene.local.record_failure(ago(1_900));
+        if has_answered_since {
+            let probe = scene.local.probe.clone().expect("it serves");
+            scene.local.record_probe(probe);
+        }
+        scene.local.record_failure(ago(400));
+        scene.local.record_exit();
+        let last = scene.own_report().last_writable;
+        assert_eq!(last.map(|it| it.at), Some(ago(expected)));
+    }
+}
+
+#[test]
 fn commits_after_a_stop_request_are_no_downtime() {
     let (mut scene, requested) = (Scene::new(), NOW - Duration::from_secs(2));
     scene.state.level = crate::Level::V0_5;

@@ -130,6 +130,7 @@ impl Agent {
             "all PostgreSQL processes have exited"
         );
         self.context.gate.record_server_exit(report.epoch);
+        self.local.record_failure(report.seen_at);
         self.check_failed_start();
         if report.secret.is_some() {
             let cause = self.local.health_cause();

@@ -42,6 +42,7 @@ impl Agent {
                 self.local.record_probe(*probe);
             }
             ProbeReport::Refusal(text) => {
+                self.local.record_failure(clock::now());
                 self.clear_hung();
                 self.refusal = Some(text);
             }
@@ -50,6 +51,7 @@ impl Agent {
                 error,
                 is_timeout,
             } => {
+                self.local.record_failure(since);
                 if !is_timeout {
                     self.local.health.record_probe_error(clock::now());
                 }
