@@ -137,6 +137,9 @@ pub fn block_timelines(
     if fs::exists(&path).at("inspect", &path)? {
         return Err(TimelineError::Taken { path, assigned });
     }
+    if assigned == own.next() {
+        return Ok(());
+    }
     for number in own.0 + 1..assigned.0 {
         create_empty(&history_path(data_dir, TimelineId(number)))?;
     }

@@ -37,6 +37,8 @@ pub struct Worker {
     server: Arc<LocalPostgres>,
     exclusive: Arc<Mutex<ExclusiveSession>>,
     directory: Arc<Mutex<()>>,
+    /// Held while a promotion's session creates the members' slots.
+    pub(super) slot_changes: Arc<Mutex<()>>,
     /// How many writes of the access rules were requested, and how many have finished.
     access_writes: watch::Sender<(u64, u64)>,
     pub(super) slot_comparison: Arc<Mutex<SlotComparison>>,
@@ -90,6 +92,7 @@ impl Worker {
             server,
             exclusive: Arc::new(Mutex::new(exclusive)),
             directory: Arc::default(),
+            slot_changes: Arc::default(),
             access_writes: watch::Sender::default(),
             slot_comparison: Arc::default(),
             loaded_slots: Arc::default(),
@@ -142,6 +145,20 @@ impl Worker {
     pub async fn wait_for_access_writes(&self) {
         let mut writes = self.access_writes.subscribe();
         let _ = writes.wait_for(|(requested, done)| requested == done).await;
+    }
+
+    /// Creates and drops replication slots, so that pgha's slots are exactly `names`.
+    pub async fn reconcile_slots(&self, names: &[String]) -> Result<(), SessionError> {
+        let wanted = slot_specs(names.iter().cloned());
+        let keep = names.iter().cloned().collect();
+        drop(self.slot_changes.lock().await);
+        let mut exclusive = self.exclusive().await;
+        let session = exclusive.session().await?;
+        session
+            .ensure_slots_evicting_stale(&wanted, STATEMENT_TIMEOUT)
+            .await?;
+        session.drop_slots_except(&keep, STATEMENT_TIMEOUT).await?;
+        Ok(())
     }
 
     /// Opens the worker's session ahead of its first use, which saves 11 ms in a failover.
@@ -211,18 +228,6 @@ impl ExclusiveSession {
         self.session
             .as_mut()
             .ok_or_else(|| SessionError::Refused("no session".to_owned()))
-    }
-
-    /// Creates and drops replication slots, so that pgha's slots are exactly `names`.
-    pub async fn reconcile_slots(&mut self, names: &[String]) -> Result<(), SessionError> {
-        let wanted = slot_specs(names.iter().cloned());
-        let keep = names.iter().cloned().collect();
-        let session = self.session().await?;
-        session
-            .ensure_slots_evicting_stale(&wanted, STATEMENT_TIMEOUT)
-            .await?;
-        session.drop_slots_except(&keep, STATEMENT_TIMEOUT).await?;
-        Ok(())
     }
 
     /// Advances the slots, releasing the WAL before these positions.

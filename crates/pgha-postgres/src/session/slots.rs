@@ -75,6 +75,30 @@ impl Session {
         }
     }
 
+    /// Creates the slot `to` at the position of `from`, unless it exists. If no slot is free, drops
+    /// the member slots that are not in `keep` first.
+    pub async fn copy_slot(
+        &self,
+        from: &str,
+        to: &str,
+        keep: &[String],
+        limit: Duration,
+    ) -> Result<(), SessionError> {
+        let (from, to) = (quote_literal(from)?, quote_literal(to)?);
+        let sql = format!(
+            "SELECT pg_catalog.pg_copy_physical_replication_slot({from}, {to}) \
+             WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = {to})"
+        );
+        match self.query(&sql, limit).await {
+            Err(error) if error.is_code(&SqlState::CONFIGURATION_LIMIT_EXCEEDED) => {
+                self.drop_slots_except(&keep.iter().cloned().collect(), limit)
+                    .await?;
+                self.query(&sql, limit).await.map(drop)
+            }
+            done => done.map(drop),
+        }
+    }
+
     /// Releases the WAL before `to`. Never moves a slot backwards. An active slot advances
     /// automatically and is left alone.
     pub async fn advance_slot(

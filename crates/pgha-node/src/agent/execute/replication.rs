@@ -122,7 +122,7 @@ impl Agent {
         self.spawn_replication_task(ReplicationTask::Slots, |_, worker| {
             let names = names.to_vec();
             async move {
-                let outcome = worker.exclusive().await.reconcile_slots(&names).await;
+                let outcome = worker.reconcile_slots(&names).await;
                 if outcome.is_err() {
                     // Wait first: the next decision repeats the action immediately, and every
                     // failure is logged.

@@ -2,6 +2,7 @@
 //! an interruption at any point.
 
 mod discard;
+mod member_slots;
 mod promotion;
 mod replace;
 mod source;
@@ -34,6 +35,9 @@ pub use space::check_clone_space;
 
 /// A job without progress for this long is given up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Each step of a promotion may go this long without progress. Creating a slot alone takes 11
+/// flushes.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
 /// PostgreSQL has exited.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use parking_lot::Mutex;
 use pgha_core::command::Opened;
-use pgha_core::decide::{JobDone, slot_name};
+use pgha_core::decide::JobDone;
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, Level, Mono, StartKind};
 use pgha_data::files::blocking_io;
@@ -18,7 +18,7 @@ use pgha_postgres::session::{EndOfWal, forks_in_history, store_fork_in_history};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::scripts::ScriptHook;
 
-use super::JobContext;
+use super::{JobContext, PROMOTE_TIMEOUT, member_slots};
 use crate::postgres::probe_results::APPLY_DELAY_WAIT;
 use crate::postgres::worker::slot_specs;
 use crate::postgres::{ExclusiveSession, STATEMENT_TIMEOUT, declared_slots};
@@ -33,9 +33,8 @@ const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Each step of a promotion may go this long without progress. Creating a slot alone takes ten
-/// flushes.
-const PROMOTE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Standbys fetch a longer history file themselves. This is enough for 1,000 timelines.
+const HISTORY_BYTES_MAX: usize = 64 << 10;
 
 /// Ensures that the WAL receiver has stopped, then reads the data's position.
 pub(super) async fn detach_and_read_end(context: &JobContext) -> anyhow::Result<JobDone> {
@@ -172,11 +171,14 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         .as_ref()
         .map_or(record.parent, |position| position.timeline);
     let session = exclusive.session().await?;
-    // Create the slots before promoting, so that a returning member finds the WAL from that point
-    // on.
-    let names = context.state.data_members().map(|(name, _)| name);
-    let others = names.filter(|name| **name != record.node);
-    let wanted = slot_specs(others.map(|name| slot_name(record.timeline, name)));
+    let slots = member_slots::names(&context.state, record);
+    let first_slot = member_slots::create_in_background(&context.worker, slots.clone()).await;
+    if first_slot.is_err() {
+        let wanted = slot_specs(slots.into_iter());
+        session
+            .ensure_slots_evicting_stale(&wanted, PROMOTE_TIMEOUT)
+            .await?;
+    }
     let last_reported = Mutex::new(clock::now());
     let report_progress = || {
         let mut last_reported = last_reported.lock();
@@ -185,9 +187,6 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
             (context.progress)("promotion in progress".to_owned());
         }
     };
-    session
-        .ensure_slots_evicting_stale(&wanted, PROMOTE_TIMEOUT)
-        .await?;
     report_progress();
     let promoted = session
         .promote(
@@ -225,6 +224,10 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     }
     // Before any client can write: marked data may still be replaced by the former data (P19).
     blocking_io(|| restored::keep(&server.layout.data_dir))?;
+    if let Ok(first_slot) = first_slot {
+        let _ = first_slot.await;
+    }
+    let history = blocking_io(|| timeline::history_text(&server.layout.data_dir, record.timeline));
     let opened = Opened {
         epoch,
         timeline: record.timeline,
