@@ -12,7 +12,7 @@ use pgha_harness::trial::{self, NoExtraClients, assert_survives};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::helpers::{
-    TIMEOUT, cut_replication, finish_converged, others, primary_first, start_load,
+    TIMEOUT, cut_replication, finish_converged, kill_primary, others, primary_first, start_load,
     stop_and_check_load, until_converged, until_value,
 };
 
@@ -47,6 +47,41 @@ async fn a_cut_network() -> anyhow::Result<()> {
     survive_all(&mut cluster, &[Fault::NetworkCut(FAULT_DURATION)]).await?;
     cluster.finish();
     Ok(())
+}
+
+/// Both are prepared beside the promotion, which must cost no member its WAL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_leaves_slots_for_all_and_hands_out_its_history_file() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(5).await?;
+    for timeline in [2, 3] {
+        let old = cluster.primary().await?;
+        let new = kill_primary(&mut cluster, &old).await?;
+        let postgres = cluster.direct(&new)?;
+        let file = format!("pg_wal/{timeline:08}.history");
+        let history =
+            std::fs::read_to_string(cluster.member(&new)?.postgres_directory().join(&file))?;
+        let fork = history
+            .lines()
+            .last()
+            .and_then(|line| line.split('\t').nth(1));
+        let reserved = format!(
+            "SELECT restart_lsn < '{}' FROM pg_replication_slots WHERE slot_name = 'pgha_t{timeline}_{old}'",
+            fork.context("no fork point")?
+        );
+        until_value(&postgres, &reserved, &true).await?;
+        let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+        until_value(&postgres, streaming, &3_i64).await?;
+        for name in others(&cluster, &new).iter().filter(|name| **name != old) {
+            let directory = cluster.member(name)?.postgres_directory();
+            assert_eq!(std::fs::read_to_string(directory.join(&file))?, history);
+            let log = std::fs::read_to_string(directory.with_file_name("run/postgres.log"))?;
+            let fetched = format!("fetching timeline history file for timeline {timeline}");
+            ensure!(!log.contains(&fetched), "{name}: {log}");
+        }
+        cluster.restart_stopped()?;
+        cluster.wait_healthy(TIMEOUT).await?;
+    }
+    finish_converged(cluster).await
 }
 
 /// The remains belong to the member, so they are not protected like another cluster's data.

@@ -354,6 +354,9 @@ pub struct Opened {
     pub fork_lsn: Option<Lsn>,
     /// End of the record that stored the fork id. Promotions only.
     pub fork_row_lsn: Option<Lsn>,
+    /// The timeline's history file. Promotions only, from feature level 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
     /// Times since the fault was seen.
     pub steps: Vec<TimedStep>,
 }

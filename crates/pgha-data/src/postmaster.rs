@@ -184,9 +184,17 @@ pub(crate) fn counters(pid: i32, names: &[&str]) -> u64 {
 /// Returns true if the process is stopped, or waits uninterruptibly in the kernel: it handles no
 /// signal then (proc(5), `stat`).
 pub fn is_stuck(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
-    state.is_some_and(|state| state.starts_with(['T', 't', 'D']))
+    matches!(state(pid), Some('T' | 't' | 'D'))
+}
+
+/// Returns true if the process sleeps until a signal or an event wakes it.
+pub fn is_sleeping(pid: i32) -> bool {
+    state(pid) == Some('S')
+}
+
+fn state(pid: i32) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.chars().next()
 }
 
 /// The name of a WAL file consists of its timeline, 8 digits, and its position, 16 digits

@@ -313,6 +313,29 @@ pub fn read_history(data_dir: &Path, timeline: TimelineId) -> Result<Vec<Ancesto
     parse_history(timeline, &history_text(data_dir, timeline)?)
 }
 
+/// Stores the primary's history file of `timeline` as a WAL receiver would, unless there is one. If
+/// the standby `archives` WAL, the file is queued for that.
+pub fn install_history(
+    data_dir: &Path,
+    timeline: TimelineId,
+    text: &str,
+    archives: bool,
+) -> Result<(), TimelineError> {
+    let path = history_path(data_dir, timeline);
+    if fs::exists(&path).at("inspect", &path)? {
+        return Ok(());
+    }
+    parse_lines(timeline, text)?;
+    write_atomically(&path, text.as_bytes())?;
+    let status = format!(
+        "{}.{}",
+        history_name(timeline),
+        if archives { "ready" } else { "done" }
+    );
+    let status = data_dir.join("pg_wal/archive_status").join(status);
+    Ok(fs::write(&status, "").at("create", &status)?)
+}
+
 /// Adds `word` to the reason in the last line of a history file, which is free text.
 pub fn extend_reason(
     data_dir: &Path,

@@ -205,6 +205,7 @@ impl World {
             timeline: *timeline,
             fork_lsn,
             fork_row_lsn: Some(data.end()),
+            history: Some(format!("the history of timeline {timeline}")),
             steps: Vec::new(),
         };
         self.count("promotion done");

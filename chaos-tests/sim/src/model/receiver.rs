@@ -18,11 +18,18 @@ impl World {
     /// for PostgreSQL.
     pub(crate) fn follow(&mut self, node: usize, upstream: Upstream) {
         let now = self.nodes[node].now(self.now);
-        let Some(sidecar) = &mut self.nodes[node].sidecar else {
+        let n = &mut self.nodes[node];
+        let Some(sidecar) = &mut n.sidecar else {
             return;
         };
         if sidecar.local.upstream.as_ref() == Some(&upstream) || sidecar.local.job.is_some() {
             return;
+        }
+        if let Some((timeline, _)) = sidecar.local.history_file(&n.disk.state, &upstream, now)
+            && let (Some(data), Some(postgres)) = (&mut n.disk.data, &mut n.postgres)
+        {
+            data.newest_history = data.newest_history.max(timeline);
+            postgres.target = postgres.target.max(timeline);
         }
         sidecar.local.set_upstream(upstream.clone(), now);
         sidecar.follow_sequence += 1;

@@ -226,6 +226,9 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
         timeline: record.timeline,
         fork_lsn: promoted.and_then(|(o, _)| o.fork_lsn),
         fork_row_lsn: promoted.and_then(|(o, _)| o.fork_row_lsn),
+        history: promoted
+            .filter(|_| input.state.level >= crate::Level::V0_6)
+            .and_then(|(o, _)| o.history.clone()),
         steps,
     })
 }

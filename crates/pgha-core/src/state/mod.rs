@@ -65,6 +65,9 @@ pub struct ClusterState {
     pub last_primary: Option<LastPrimary>,
     /// Timelines.
     pub lineage: Lineage,
+    /// See [`crate::command::Opened::history`], of the primary that opened last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_file: Option<String>,
     /// The first timeline that is free in the backup repository, if that was found to be ahead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline_min: Option<TimelineId>,

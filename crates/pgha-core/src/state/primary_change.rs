@@ -263,6 +263,7 @@ impl ClusterState {
             epoch: opened.epoch,
         });
         self.lineage.head = opened.timeline;
+        self.history_file = opened.history.clone().filter(|_| self.level >= Level::V0_6);
         if let Some(fork) = self.lineage.forks.get_mut(&opened.timeline)
             && fork.epoch == opened.epoch
         {

@@ -299,10 +299,11 @@ impl ExclusiveSession {
             .await?)
     }
 
-    /// Points the receiver to an upstream.
+    /// Points the receiver to an upstream, whose `history` file may be known.
     pub async fn follow(
         &mut self,
         upstream: &Upstream,
+        history: Option<(TimelineId, String)>,
         source: Option<&Source>,
     ) -> anyhow::Result<()> {
         self.source = source.cloned();
@@ -310,6 +311,11 @@ impl ExclusiveSession {
         let data_dir = self.server.layout.data_dir.clone();
         let mut settings = self.settings.clone();
         let session = self.session().await?;
+        if let Some((timeline, text)) = history {
+            session
+                .install_history(&data_dir, (timeline, &text), STATEMENT_TIMEOUT)
+                .await?;
+        }
         session
             .set_upstream(&data_dir, &mut settings, Some(wanted), STATEMENT_TIMEOUT)
             .await?;

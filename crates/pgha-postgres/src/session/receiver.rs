@@ -14,10 +14,15 @@ use super::probe::timeline_of_walfile;
 use super::reload::ReloadError;
 use super::{Session, SessionError};
 use pgha_data::config::{ManagedSettings, Upstream};
+use pgha_data::files::blocking_io;
+use pgha_data::postmaster::is_sleeping;
+use pgha_data::timeline::install_history;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// How long one call waits for the receiver to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A startup process that needs longer to find a history file is still replaying.
+const RESCAN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How many consecutive polls must find no receiver while the startup process is busy.
 const QUIET_POLLS: u32 = 4;
 
@@ -94,6 +99,32 @@ impl Session {
     ) -> Result<(), ReloadError> {
         settings.upstream = upstream;
         self.apply_quickly(data_dir, settings, limit).await
+    }
+
+    /// Gives a standby without a receiver the history file of the next timeline. Its next receiver then
+    /// asks for that timeline at once, and not first for the rest of the old one, which would send
+    /// the last segment twice.
+    pub async fn install_history(
+        &self,
+        data_dir: &Path,
+        (timeline, text): (TimelineId, &str),
+        limit: Duration,
+    ) -> Result<(), SessionError> {
+        let mode = self.value("SHOW archive_mode", limit).await?;
+        let archives = mode.as_deref() == Some("always");
+        if let Err(error) = blocking_io(|| install_history(data_dir, timeline, text, archives)) {
+            tracing::warn!(%error, "could not store the primary's timeline history file");
+            return Ok(());
+        }
+        // The startup process looks for history files before it sleeps again, unless it has an upstream.
+        if let Some(startup) = self.recovery_status(limit).await?.startup {
+            signal(startup, Signal::SIGHUP)?;
+            let deadline = Instant::now() + RESCAN_TIMEOUT;
+            while !is_sleeping(startup) && Instant::now() < deadline {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+        Ok(())
     }
 
     /// Reliably stops the WAL receiver: writes an empty `primary_conninfo`, reloads, then sends

@@ -2,6 +2,7 @@
 //! re-clone.
 
 mod facts;
+mod history_file;
 mod replace;
 mod running;
 mod upstream;

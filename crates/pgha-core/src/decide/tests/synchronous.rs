@@ -284,6 +284,7 @@ fn restarted() -> Scene {
         timeline: TimelineId(2),
         fork_lsn: Some(Lsn(0x1000)),
         fork_row_lsn: None,
+        history: None,
         steps: Vec::new(),
     };
     scene.local.promoted = Some((opened, NOW));

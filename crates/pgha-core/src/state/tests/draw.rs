@@ -114,6 +114,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
                 .map_or(TimelineId(1), |record| record.timeline),
             fork_lsn: (draw.small > 1).then_some(Lsn(u64::from(draw.small))),
             fork_row_lsn: None,
+            history: None,
             steps: Vec::new(),
         }),
         10 => Command::Handover {

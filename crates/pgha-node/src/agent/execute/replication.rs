@@ -91,9 +91,12 @@ impl Agent {
             return;
         }
         tracing::info!(node = %upstream.node, epoch = %upstream.epoch, slot = upstream.slot, "following upstream");
+        let state = self.state.borrow().clone();
+        let history = self
+            .local
+            .history_file(&state.state, upstream, clock::now());
         self.local.set_upstream(upstream.clone(), clock::now());
         let (events, upstream) = (self.events.0.clone(), upstream.clone());
-        let state = self.state.borrow().clone();
         self.following.cancel();
         self.following = CancellationToken::new();
         let superseded = self.following.clone();
@@ -105,7 +108,7 @@ impl Agent {
                 return;
             }
             if let Err(error) = exclusive
-                .follow(&upstream, state.state.source.as_ref())
+                .follow(&upstream, history, state.state.source.as_ref())
                 .await
             {
                 let _ = events.send(Event::FollowFailed(upstream, format!("{error:#}")));

@@ -229,6 +229,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     }
     let history = blocking_io(|| timeline::history_text(&server.layout.data_dir, record.timeline));
     let opened = Opened {
+        history: history.ok().filter(|text| text.len() <= HISTORY_BYTES_MAX),
         epoch,
         timeline: record.timeline,
         fork_lsn: Some(promoted.fork_lsn),

@@ -112,6 +112,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             timeline: TimelineId(number as u32),
             fork_lsn: yes.then_some(lsn),
             fork_row_lsn: yes.then_some(lsn),
+            history: None,
             steps,
         }),
         Some(Command::Opened(_)) => Command::Handover {
