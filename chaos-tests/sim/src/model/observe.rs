@@ -183,6 +183,7 @@ impl World {
         let unseen = self.is_mutant(Mutant::HandPromotionUnseen);
         let now = self.nodes[node].now(self.now);
         let senders = self.sender_stats(node);
+        let attaching = self.attaching_standbys(node);
         self.refresh_lease_view(node);
         self.tick_health(node);
         let n = &mut self.nodes[node];
@@ -265,6 +266,7 @@ impl World {
             is_replay_blocked: postgres.replayed.is_some(),
             waiting_commit: None,
             idle_xmin_slots: Vec::new(),
+            attaching,
         };
         let local = &mut sidecar.local;
         let same = local.probe.as_ref().is_some_and(|old| {

@@ -287,6 +287,16 @@ impl World {
         shown.collect()
     }
 
+    /// The standbys whose receivers have logged in and do not stream, which may be for good.
+    pub(crate) fn attaching_standbys(&self, node: usize) -> Vec<(MemberName, Option<Lsn>)> {
+        let standbys = self.nodes.iter().enumerate().filter(|(other, n)| {
+            let receiver = n.postgres.as_ref().and_then(|it| it.receiver.as_ref());
+            receiver.is_some_and(|it| it.from == node && it.attached.is_none())
+                && self.connects(*other, node, crate::model::links::Port::Postgres)
+        });
+        standbys.map(|(_, n)| (n.name.clone(), None)).collect()
+    }
+
     /// Whether PostgreSQL releases a client whose commit ends at `end`.
     pub(crate) fn is_commit_released(&self, node: usize, end: Lsn) -> bool {
         let n = &self.nodes[node];

@@ -14,6 +14,8 @@ use crate::{Level, MemberName, StartKind};
 /// A walsender that may still use an older set this long after a change is restarted, because a
 /// changed count is not visible in its status.
 const WALSENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
+/// The longest that a new primary stays closed for a standby that is still catching up.
+const OPENING_MAX: Duration = Duration::from_secs(60);
 
 /// Configures which standbys PostgreSQL waits for. A standby only needs to know that there will be
 /// some, so that its backends wait as soon as it is promoted.
@@ -110,8 +112,12 @@ fn standbys_to_wait_for(input: &Input<'_>, probe: &Probe) -> BTreeSet<MemberName
     let mut standbys = local.caught_up.clone();
     if set.count() > 0 && !standbys.iter().any(|name| set.lists(name)) {
         let lease = input.state.settings.lease().lease();
+        let latency = input.local.latency;
+        let is_opening =
+            input.local.gate_open.is_none() && input.now < input.since.opened + OPENING_MAX;
         let is_slow = |name: &&MemberName| {
-            local.is_advancing(name, probe, input.local.latency)
+            (local.is_advancing(name, probe, latency)
+                || is_opening && local.is_attaching(name, probe, latency))
                 && input
                     .peers
                     .get(*name)

@@ -83,7 +83,13 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         .filter(|it| it.physical && it.has_xmin && it.active_pid.is_none());
     let idle_xmin_slots = idle.map(|it| it.name.clone()).collect();
     let (slots, others): (Vec<_>, Vec<_>) = probe.slots.into_iter().partition(is_members);
+    let is_attaching =
+        |it: &&session::WalSender| matches!(it.state.as_str(), "startup" | "catchup");
+    let attaching = probe.walsenders.iter().filter(is_attaching);
     Probe {
+        attaching: Vec::from_iter(
+            attaching.map(|it| (it.application_name.as_str().into(), it.flush)),
+        ),
         at: clock::now(),
         in_recovery: probe.in_recovery,
         timeline: probe.timeline,

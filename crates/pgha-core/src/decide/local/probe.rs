@@ -30,6 +30,8 @@ pub struct Probe {
     pub checkpointed: Option<TimelineId>,
     /// On a primary: the members that stream from it.
     pub senders: Vec<Sender>,
+    /// On a primary: the standbys that are connected but do not stream yet, with what they have flushed.
+    pub attaching: Vec<(MemberName, Option<Lsn>)>,
     /// The slots that it has for members.
     pub slots: Vec<SlotReport>,
     /// The slots that users have or declared.

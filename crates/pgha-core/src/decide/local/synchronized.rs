@@ -46,6 +46,8 @@ pub struct Synchronized {
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
     /// How far each connected standby has flushed, and when it last advanced or had all WAL.
     progress: BTreeMap<MemberName, (Lsn, Mono)>,
+    /// How far each listed standby had flushed before it streamed, and when it connected or advanced.
+    attaching: BTreeMap<MemberName, (Option<Lsn>, Mono)>,
     /// The standbys whose replay has held up a commit, and has not caught up since.
     slow_to_replay: BTreeSet<MemberName>,
     /// Whether commits complete.
@@ -234,6 +236,17 @@ impl Synchronized {
             )
         };
         let was_blocked = self.lacks_standbys();
+        let set = self.newest();
+        for (name, flushed) in probe.attaching.iter().filter(|it| set.lists(&it.0)) {
+            // Connecting again is no progress.
+            let known = self
+                .attaching
+                .entry(name.clone())
+                .or_insert((None, probe.at));
+            if flushed.is_some() && *flushed != known.0 {
+                *known = (*flushed, probe.at);
+            }
+        }
         self.progress = probe.senders.iter().map(progress).collect();
         if was_blocked && !self.lacks_standbys() {
             self.unblocked_at = probe.at;
@@ -253,6 +266,17 @@ impl Synchronized {
         latency: Duration,
     ) -> bool {
         let progress = self.progress.get(standby);
+        progress.is_some_and(|(_, at)| probe.at < *at + STANDBY_STALL_MAX + latency)
+    }
+
+    /// Whether `standby` does not stream yet, but has recently connected or flushed more.
+    pub(in crate::decide) fn is_attaching(
+        &self,
+        standby: &MemberName,
+        probe: &Probe,
+        latency: Duration,
+    ) -> bool {
+        let progress = self.attaching.get(standby);
         progress.is_some_and(|(_, at)| probe.at < *at + STANDBY_STALL_MAX + latency)
     }
 

@@ -141,6 +141,27 @@ fn the_last_standbys_stay_while_the_primary_may_be_the_bad_end() {
 }
 
 #[test]
+fn a_new_primary_keeps_a_standby_that_is_catching_up() {
+    let advances: fn(u64) -> Option<Lsn> = |ms| Some(Lsn(ms));
+    let cases = [
+        (advances, false, true),
+        (advances, true, false),
+        (|_| Some(Lsn(1)), false, false),
+        // Each receiver is rejected, and the next one connects.
+        (|ms| (ms % 500 == 0).then_some(Lsn(1)), false, false),
+    ];
+    for (number, (flushed, is_open, expected)) in cases.into_iter().enumerate() {
+        let mut scene = probed(8_000, |ms| Probe {
+            attaching: vec![(name(3), flushed(ms))],
+            ..Probe::default()
+        });
+        scene.since.opened = NOW - Duration::from_secs(8);
+        scene.local.gate_open = is_open.then_some(Epoch(1));
+        assert_eq!(keeps_standbys(&scene), expected, "case {number}");
+    }
+}
+
+#[test]
 fn a_failed_primary_is_not_awaited_without_evidence_against_its_successor() {
     for (offer, expected) in [(OfferKind::Ready, false), (OfferKind::Urgent, true)] {
         let mut scene = disconnected(250);
