@@ -124,6 +124,7 @@ impl HolderLoop {
                 address: address.clone(),
                 answers: self.answers.0.clone(),
                 shared: Arc::clone(&self.thread.grants.shared),
+                adopted: self.thread.grants.watch_adopted(),
             };
             tokio::spawn(stream.run(receiver));
             self.streams.insert(*id, (address.clone(), sender));

@@ -2,7 +2,8 @@
 //!
 //! After an outage a TCP connection waits for its next retransmission, which can take as long as
 //! the outage did. So while answers are overdue, new connections are opened beside the old one, and
-//! the first one that answers is kept.
+//! the first one that answers is kept. Each election opens one too, which saves the winner 2 round
+//! trips.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use pgha_core::{Epoch, Mono, RaftId};
 use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_runtime::net;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -30,6 +31,8 @@ const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 const ATTEMPTS_MAX: u32 = 16;
 /// The delay between attempts grows with the silence, so that a slow handshake can complete.
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// A connection that was opened for an election is closed if no renewal follows within this time.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a grantor answered.
 pub(super) struct GrantorReply {
@@ -46,6 +49,8 @@ pub(super) struct GrantorStream {
     pub(super) address: String,
     pub(super) answers: mpsc::UnboundedSender<GrantorReply>,
     pub(super) shared: Arc<HolderShared>,
+    /// Changes when an election begins.
+    pub(super) adopted: watch::Receiver<Epoch>,
 }
 
 /// An answer, with the time at which its connection was opened.
@@ -119,11 +124,12 @@ impl Connections {
 }
 
 impl GrantorStream {
-    pub(super) async fn run(self, mut sends: mpsc::Receiver<v1::RenewRequest>) {
+    pub(super) async fn run(mut self, mut sends: mpsc::Receiver<v1::RenewRequest>) {
         let (reply_sender, mut replies) = mpsc::unbounded_channel::<Reply>();
         let mut connections = Connections::default();
         // Renewals without an answer yet: when they were sent, and for which epoch.
         let mut pending = BTreeMap::new();
+        let mut prepared = None;
         loop {
             tokio::select! {
                 biased;
@@ -141,6 +147,9 @@ impl GrantorStream {
                 request = sends.recv() => {
                     let Some(request) = request else { return };
                     let now = clock::now();
+                    if let Some(connection) = prepared.take() {
+                        connections.add_attempt(connection);
+                    }
                     if connections.need_attempt(now) {
                         match Connection::open(&self.address, now, reply_sender.clone()) {
                             Some(connection) => connections.add_attempt(connection),
@@ -155,6 +164,10 @@ impl GrantorStream {
                         let _ = connection.requests.try_send(request.clone());
                     }
                 }
+                Ok(()) = self.adopted.changed() => {
+                    prepared = Connection::open(&self.address, clock::now(), reply_sender.clone());
+                }
+                () = tokio::time::sleep(UNUSED_TIMEOUT), if prepared.is_some() => prepared = None,
             }
         }
     }
@@ -176,6 +189,24 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn connects_when_an_election_begins() {
+        let voter = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let adopted = watch::Sender::new(Epoch(1));
+        let stream = GrantorStream {
+            by: RaftId(2),
+            address: voter.local_addr().expect("bound").to_string(),
+            answers: mpsc::unbounded_channel().0,
+            shared: Arc::new(HolderShared::default()),
+            adopted: adopted.subscribe(),
+        };
+        let (_renewals, sends) = mpsc::channel(SEND_QUEUE_CAPACITY);
+        tokio::spawn(stream.run(sends));
+        adopted.send_replace(Epoch(2));
+        let connection = tokio::time::timeout(Duration::from_secs(5), voter.accept()).await;
+        assert!(connection.is_ok(), "it waits for the first renewal");
+    }
+
     /// The voter's kernel accepted the connection and the request, then its host silently lost
     /// power.
     #[tokio::test]
@@ -186,6 +217,7 @@ mod tests {
             address: voter.local_addr().expect("bound").to_string(),
             answers: mpsc::unbounded_channel().0,
             shared: Arc::new(HolderShared::default()),
+            adopted: watch::channel(Epoch(1)).1,
         };
         let (renewals, sends) = mpsc::channel(SEND_QUEUE_CAPACITY);
         tokio::spawn(stream.run(sends));
