@@ -5,16 +5,21 @@ use std::time::Duration;
 use pgha_core::command::Revoke;
 use pgha_core::journal::{Cause, TimedStep};
 use pgha_core::operation::{Change, Record, Update};
-use pgha_core::{ClusterState, Level, MemberName};
+use pgha_core::{ClusterState, Level, MemberName, Mono};
+use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tonic::Status;
 
 use super::follow::follow;
 use super::{commit, requested, unrecorded};
-use crate::context::{Node, wall_clock};
+use crate::context::{Joined, Node, wall_clock};
 use crate::rpc::progress::{ProgressSender, send_accepted, send_outcome};
 use crate::rpc::{RefusalCode, Refused};
+
+/// Every member that runs has reported its position within this time.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1200);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs a switchover on the Raft leader. A refusal includes the numbers that caused it.
 pub(super) async fn switch_over(
@@ -24,10 +29,8 @@ pub(super) async fn switch_over(
     sender: &ProgressSender,
 ) -> Result<(), Status> {
     let joined = node.require_joined()?;
-    // The primary reports its position with each renewal. Wait for one sent after the request
-    // arrived before checking any replica's lag.
-    let lease = joined.raft.state().borrow().state.settings.lease();
-    tokio::time::sleep(lease.renew_interval() * 3).await;
+    let arrived = clock::now();
+    wait_for_primary_report(joined, arrived).await;
     let state = &joined.raft.state().borrow().clone().state;
     check_seen_epoch(state, request.seen_epoch)?;
     let primary = state.primary().filter(|record| record.opened).ok_or_else(|| {
@@ -37,12 +40,12 @@ pub(super) async fn switch_over(
     let from = &primary.node;
     let target = match request.restart {
         true => Some(from.clone()),
-        false => request.to.map(MemberName),
+        false => request.to.clone().map(MemberName),
     };
     let record = Record {
         allow_slot_loss: request.allow_slot_loss,
         handover_ms: u64::try_from(limit.as_millis()).ok(),
-        parent: request.parent.map(Into::into),
+        parent: request.parent.clone().map(Into::into),
         ..match request.drain {
             true => requested(&request.by).drain(primary, target.clone()),
             false => requested(&request.by).switchover(primary, target.clone()),
@@ -51,14 +54,12 @@ pub(super) async fn switch_over(
     commit::check_conflict(joined, &record).await?;
     // In a restart the primary is its own successor. Release 0.1.0 would wait for such a replica.
     if !request.restart || state.level < Level::V0_2 {
-        let reported_lsn = joined.grants.view(primary.epoch, lease).flush_lsn;
-        // The operation waits for the slots. A dry run shows how things stand now.
-        let ignores_slots = request.allow_slot_loss || !request.dry_run;
-        let reports = joined.latest_reports();
-        let view = reports.view(state);
-        if request.dry_run || !view.is_loading_slot_copy(target.as_ref()) {
-            view.check_successor(target.as_ref(), ignores_slots, reported_lsn)
-                .map_err(Refused::from)?;
+        // Replicas report their position only once a second, so one may have caught up already.
+        while let Err(refused) = check_successor(joined, state, &request, target.as_ref()) {
+            if clock::now() >= arrived + REPORT_TIMEOUT {
+                return Err(refused.into());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     let to = target
@@ -75,6 +76,47 @@ pub(super) async fn switch_over(
         return Ok(());
     }
     run(node, record, None, text, limit, sender).await
+}
+
+/// Waits until the primary has reported after `since`, so that no replica's lag is underestimated.
+async fn wait_for_primary_report(joined: &Joined, since: Mono) {
+    let primary = joined
+        .raft
+        .state()
+        .borrow()
+        .state
+        .primary()
+        .map(|it| it.node.clone());
+    let is_outdated = |name| {
+        joined
+            .peers
+            .reports()
+            .get(name)
+            .is_some_and(|it| it.at <= since)
+    };
+    while primary.as_ref().is_some_and(is_outdated) && clock::now() < since + REPORT_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check_successor(
+    joined: &Joined,
+    state: &ClusterState,
+    request: &v1::SwitchoverRequest,
+    target: Option<&MemberName>,
+) -> Result<(), Refused> {
+    let reported_lsn = joined
+        .grants
+        .view(state.epoch, state.settings.lease())
+        .flush_lsn;
+    // The operation waits for the slots. A dry run shows how things stand now.
+    let ignores_slots = request.allow_slot_loss || !request.dry_run;
+    let reports = joined.latest_reports();
+    let view = reports.view(state);
+    if !request.dry_run && view.is_loading_slot_copy(target) {
+        return Ok(());
+    }
+    Ok(view.check_successor(target, ignores_slots, reported_lsn)?)
 }
 
 /// Runs a manual failover, which revokes the epoch whether or not its holder answers.
