@@ -28,6 +28,9 @@ pub struct MemberStatus {
     /// Set while idle sessions should leave this member until their clients need it again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub drains_idle: bool,
+    /// With `drains_idle`: the CPU cores of the member's host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cores: Option<usize>,
     /// On the primary: its WAL positions, if they were read after the request arrived.
     pub wal: Option<WalSample>,
     /// On the primary: the latest primary changes. Omitted if the caller has seen this version.

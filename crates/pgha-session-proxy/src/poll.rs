@@ -80,6 +80,7 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
         let before = shared.history.read().primary();
         if let Some(status) = &last {
             shared.history.write().record(status, asked_at);
+            shared.scale_early_turns(status.cores.unwrap_or_default());
         }
         let primary = shared.history.read().primary();
         shared.update_view(|view| {

@@ -1,6 +1,7 @@
 //! What all sessions and pollers share.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,8 @@ const MOVING_WAITING_MAX: usize = 32;
 /// Logins take the CPU time that the active sessions need right after a failover.
 const RESTORING_IDLE_MAX: usize = 8;
 /// Fewer leave ahead of a switchover, because the other sessions still need the primary.
-const LEAVING_EARLY_MAX: usize = 4;
+const LEAVING_EARLY_MIN: usize = 4;
+const LEAVING_EARLY_MAX: usize = 64;
 const CACHE_ENTRIES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -70,6 +72,7 @@ pub(crate) struct Shared {
     pub(crate) idle_turns: Arc<Semaphore>,
     pub(crate) waiting_turns: Arc<Semaphore>,
     pub(crate) early_turns: Arc<Semaphore>,
+    early_turn_count: AtomicUsize,
     pub(crate) restore_turns: Arc<Semaphore>,
     pub(crate) replay_turns: Arc<Semaphore>,
     pub(crate) replays: Arc<ReplayQueue>,
@@ -98,13 +101,21 @@ impl Shared {
             cancel_relay,
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
-            early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MAX)),
+            early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MIN)),
+            early_turn_count: AtomicUsize::new(LEAVING_EARLY_MIN),
             restore_turns: Arc::new(Semaphore::new(RESTORING_IDLE_MAX)),
             replay_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
             replays: Arc::default(),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
         }
+    }
+
+    /// Lets one idle session at a time leave for each core of the largest primary so far.
+    pub(crate) fn scale_early_turns(&self, cores: usize) {
+        let wanted = cores.min(LEAVING_EARLY_MAX);
+        let before = self.early_turn_count.fetch_max(wanted, Ordering::Relaxed);
+        self.early_turns.add_permits(wanted.saturating_sub(before));
     }
 
     /// Whether a session whose client waits is moving.

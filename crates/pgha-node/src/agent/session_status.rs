@@ -27,6 +27,9 @@ impl Agent {
                 server,
                 drain,
                 drains_idle: decision.drains_idle,
+                cores: decision
+                    .drains_idle
+                    .then(|| std::thread::available_parallelism().map_or(1, usize::from)),
                 wal: None,
                 changes: match server.is_some_and(|server| server.id.is_primary) {
                     true => changes(state, run.recovery_end),
