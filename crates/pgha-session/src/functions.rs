@@ -43,6 +43,12 @@ WHERE refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND refobjid >= 163
  AND classid = ANY ('{pg_rewrite,pg_policy,pg_operator,pg_cast}'::pg_catalog.regclass[])
  AND provolatile = 'v' AND proparallel <> 's' LIMIT 1";
 
+/// Returns the backends that hold advisory locks as an array literal, unless there are too many to
+/// pass on. Reading `pg_locks` takes milliseconds on a large server.
+const LOCK_HOLDERS: &str = "/* pgha proxy */ SELECT CASE WHEN pg_catalog.count(DISTINCT pid) OPERATOR(pg_catalog.<=) 1000
+ THEN pg_catalog.convert_to(COALESCE(pg_catalog.array_agg(DISTINCT pid), '{}')::pg_catalog.text, 'SQL_ASCII') END
+FROM pg_catalog.pg_locks WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid IS NOT NULL";
+
 #[derive(Debug)]
 pub(crate) struct Function {
     pub(crate) name: String,
@@ -60,6 +66,8 @@ pub struct Functions {
     /// The custom settings that any function names.
     pub(crate) settings: Changes,
     pub(crate) reach: Reach,
+    /// The result of [`LOCK_HOLDERS`], if a leaving session has read the functions.
+    pub(crate) lock_holders: Option<Vec<u8>>,
 }
 
 impl Functions {
@@ -67,10 +75,14 @@ impl Functions {
     pub const QUERIES: [&str; 2] = [SOURCES, DEPENDENCIES];
 
     /// Has one response for each of [`Self::QUERIES`]. A session that `is_leaving` has no
-    /// transaction to judge, and saves the time of the second.
+    /// transaction to judge, and asks for [`LOCK_HOLDERS`] in place of the second.
     pub(crate) fn query(is_leaving: bool) -> Batch {
         let mut batch = Batch::default();
-        for sql in &Self::QUERIES[..if is_leaving { 1 } else { 2 }] {
+        for sql in if is_leaving {
+            [SOURCES, LOCK_HOLDERS]
+        } else {
+            Self::QUERIES
+        } {
             batch.disable_timeout();
             // The estimated cost is high, and compiling would take longer than the query.
             batch
@@ -169,16 +181,30 @@ impl Functions {
             with_effects: all,
             settings,
             reach: reach.finish(),
+            lock_holders: None,
         }
     }
 
-    pub(crate) fn from_responses(responses: &[Response]) -> Self {
-        match responses {
-            [sources, dependencies] => Self::parse(&sources.rows, &dependencies.rows),
-            _ => Self {
+    /// Reads the responses to [`Self::query`].
+    pub(crate) fn from_responses(responses: &[Response], is_leaving: bool) -> Self {
+        let (sources, second) = (&responses[0], &responses[1]);
+        // Sessions that may not read `pg_locks` find that out themselves.
+        let mut errors = sources
+            .error
+            .iter()
+            .chain(second.error.iter().filter(|_| !is_leaving));
+        match errors.next() {
+            Some(error) => Self::unreadable(error),
+            None if is_leaving => Self {
                 reach: Reach::unknown(),
-                ..Self::parse(&responses[0].rows, &[])
+                lock_holders: second
+                    .rows
+                    .last()
+                    .filter(|_| second.error.is_none())
+                    .and_then(|row| row.first()?.clone()),
+                ..Self::parse(&sources.rows, &[])
             },
+            None => Self::parse(&sources.rows, &second.rows),
         }
     }
 

@@ -131,7 +131,7 @@ impl Driver {
                     .as_ref()
                     .filter(|(at, _)| *at + FUNCTIONS_AGE_MAX >= self.session.answered_at());
                 self.session
-                    .provide_functions(cached.map(|(_, functions)| functions));
+                    .provide_functions(cached.map(|(at, functions)| (*at, functions)));
                 self.functions = cached.is_none().then(|| (now(), entry));
             }
         }

@@ -340,7 +340,7 @@ impl Session {
         if leaves && self.relay.state.has_run {
             self.phase = Phase::AwaitingFunctions;
         } else if self.relay.state.needs_reading() && self.home.is_some() {
-            let (parts, batch) = self.relay.state.read(None);
+            let (parts, batch) = self.relay.state.read(None, None);
             self.ask(Question::State(parts, false), batch);
         } else if leaves {
             match self.obstacle() {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pgha_core::Mono;
+
 use super::{Event, Leave, Phase, Question, Session};
 use crate::batch::{Batch, Response};
 use crate::functions::Functions;
@@ -59,14 +61,13 @@ impl Session {
         let first = &responses[0];
         match question {
             Question::Identity => self.handle_identity(responses),
-            Question::Functions => match responses.iter().find_map(|it| it.error.as_ref()) {
-                Some(error) => self.use_functions(&Arc::new(Functions::unreadable(error))),
-                None => {
-                    let functions = Arc::new(Functions::from_responses(responses));
-                    self.use_functions(&functions);
+            Question::Functions => {
+                let functions = Arc::new(Functions::from_responses(responses, self.is_attached()));
+                self.use_functions(&functions, true);
+                if responses.iter().all(|it| it.error.is_none()) {
                     self.events.push_back(Event::ReadFunctions(functions));
                 }
-            },
+            }
             Question::HiddenWrites => {
                 self.relay.has_hidden_writes =
                     Some(first.error.is_some() || !first.rows.is_empty());
@@ -92,17 +93,21 @@ impl Session {
         }
     }
 
-    /// Answers [`Need::Functions`](super::Need). With `None`, the session reads them itself.
-    pub fn provide_functions(&mut self, functions: Option<&Arc<Functions>>) {
+    /// Answers [`Need::Functions`](super::Need) with what another session began to read at that time.
+    /// With `None`, the session reads them itself.
+    pub fn provide_functions(&mut self, functions: Option<(Mono, &Arc<Functions>)>) {
         if matches!(self.phase, Phase::AwaitingFunctions) {
             match functions {
-                Some(functions) => self.use_functions(functions),
+                Some((at, functions)) => {
+                    self.use_functions(functions, self.server().is_some() && self.received_at < at);
+                }
                 None => self.ask(Question::Functions, Functions::query(self.is_attached())),
             }
         }
     }
 
-    fn use_functions(&mut self, functions: &Arc<Functions>) {
+    /// `has_been_idle` since the functions were read, so that its advisory locks are the same.
+    fn use_functions(&mut self, functions: &Arc<Functions>, has_been_idle: bool) {
         let unknowable = match (self.options.trusts_functions, self.is_attached()) {
             (true, _) => Effects::empty(),
             (false, true) => Effects::UNTRACKED,
@@ -110,7 +115,8 @@ impl Session {
         };
         self.relay.state.note_functions(functions, unknowable);
         if self.is_attached() {
-            let (parts, batch) = self.relay.state.read(Some(functions));
+            let holders = functions.lock_holders.as_deref().filter(|_| has_been_idle);
+            let (parts, batch) = self.relay.state.read(Some(functions), holders);
             self.ask(Question::State(parts, true), batch);
         } else {
             self.connection.destination.functions = Some(Arc::clone(functions));

@@ -254,8 +254,13 @@ impl State {
         !self.stale.is_empty() && !self.is_unreadable
     }
 
-    /// The queries for the state that has changed, or with `functions` for all state.
-    pub(crate) fn read(&mut self, functions: Option<&Functions>) -> (Effects, Batch) {
+    /// The queries for the state that has changed, or with `functions` for all state. If
+    /// `lock_holders` are known, only they read `pg_locks`.
+    pub(crate) fn read(
+        &mut self,
+        functions: Option<&Functions>,
+        lock_holders: Option<&[u8]>,
+    ) -> (Effects, Batch) {
         let (mut parts, mut batch) = (self.stale, Batch::default());
         if let Some(functions) = functions {
             self.note(&functions.settings);
@@ -275,12 +280,20 @@ impl State {
         if parts.contains(Effects::PREPARED) {
             batch.requests.execute(PREPARED, &[]);
         }
-        for (_, reason, rows) in IMMOVABLE.iter().filter(|it| parts.contains(it.0)) {
+        for (kind, reason, rows) in IMMOVABLE.iter().filter(|it| parts.contains(it.0)) {
+            let holders = lock_holders.filter(|_| *kind == Effects::ADVISORY_LOCKS);
+            // PostgreSQL checks this condition before it reads any rows.
+            let is_holder = match holders {
+                Some(_) => {
+                    " AND pg_catalog.pg_backend_pid() OPERATOR(pg_catalog.=) ANY ($1::pg_catalog.text::pg_catalog.int4[])"
+                }
+                None => "",
+            };
             let sql = format!(
-                "/* pgha proxy */ SELECT 'held', '{}', '' FROM {rows} LIMIT 1",
+                "/* pgha proxy */ SELECT 'held', '{}', '' FROM {rows}{is_holder} LIMIT 1",
                 reason.code()
             );
-            batch.requests.execute(sql.as_bytes(), &[]);
+            batch.requests.execute(sql.as_bytes(), holders.as_slice());
         }
         batch.sync();
         (parts, batch)

@@ -1,8 +1,10 @@
 //! A session on PostgreSQL that a test drives step by step.
 
+use std::sync::Arc;
+
 use pgha_core::Mono;
 use pgha_core::continuity::Retained;
-use pgha_session::{Event, Need, Options, Session};
+use pgha_session::{Event, Functions, Need, Options, Session};
 
 use super::server::{Connection, Server};
 use crate::mock::Cluster;
@@ -23,6 +25,11 @@ pub(super) struct Dialogue<'a> {
     pub(super) events: Vec<&'static str>,
     /// The object that prevented the last replay.
     pub(super) blocker: Option<String>,
+    /// The functions that the session has read, or that it gets in place of reading them.
+    pub(super) functions: Option<(Mono, Arc<Functions>)>,
+    pub(super) now: Mono,
+    /// Whether the session gets `functions`.
+    pub(super) shares_functions: bool,
     server: &'a Server,
     connection: Option<Connection>,
     is_identified: bool,
@@ -37,6 +44,9 @@ impl<'a> Dialogue<'a> {
             cluster: Cluster::formed(),
             events: Vec::new(),
             blocker: None,
+            functions: None,
+            now: Mono::ZERO,
+            shares_functions: false,
             server,
             connection: None,
             is_identified: false,
@@ -110,7 +120,10 @@ impl<'a> Dialogue<'a> {
                 self.is_identified = false;
                 session.connected(None);
             }
-            (Need::Functions, _) => session.provide_functions(None),
+            (Need::Functions, _) => {
+                let shared = self.functions.as_ref().filter(|_| self.shares_functions);
+                session.provide_functions(shared.map(|(at, functions)| (*at, functions)));
+            }
             (Need::Turn, _) => session.take_turn(),
             (Need::History, _) => session.judge(&self.cluster.history),
             (Need::Nothing, Some(connection)) if !session.for_server().is_empty() => {
@@ -124,7 +137,7 @@ impl<'a> Dialogue<'a> {
                 if message[0] == b'V' && !std::mem::replace(&mut self.is_identified, true) {
                     message = self.cluster.start_time();
                 }
-                session.receive_from_server(&message, Mono::ZERO);
+                session.receive_from_server(&message, self.now);
             }
             _ => return false,
         }
@@ -152,7 +165,8 @@ impl<'a> Dialogue<'a> {
                     self.events.push(outcome.code());
                     self.blocker = blocker;
                 }
-                Event::Started(_) | Event::ReadFunctions(_) => {}
+                Event::ReadFunctions(functions) => self.functions = Some((self.now, functions)),
+                Event::Started(_) => {}
             }
         }
     }

@@ -139,7 +139,7 @@ impl Run<'_> {
             Need::ShutdownCheck => self.session.resolve_termination(true),
             Need::Functions => self
                 .session
-                .provide_functions(self.database.functions.as_ref()),
+                .provide_functions(self.database.functions.as_ref().map(|it| (Mono::ZERO, it))),
             Need::Turn => self.session.take_turn(),
             Need::History => {
                 self.session.judge(&self.cluster.history);

@@ -5,6 +5,7 @@ mod cuts;
 mod dialogue;
 mod driver;
 mod ledger;
+mod lock_holders;
 mod random;
 mod reach;
 mod replay;
