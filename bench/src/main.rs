@@ -4,6 +4,7 @@ mod compare;
 mod demo;
 mod failover;
 mod figures;
+mod floor;
 mod idle;
 mod pgbench;
 mod report;
@@ -81,6 +82,9 @@ pub(crate) struct Plan {
     /// Repetitions of each fault.
     #[arg(long, default_value_t = 20)]
     pub rounds: usize,
+    /// Repetitions of each outage, slow infrastructure and partial failure.
+    #[arg(long, default_value_t = 1)]
+    pub slow_rounds: usize,
     /// Only these rows.
     #[arg(long, value_delimiter = ',', value_parser = row_names())]
     pub only: Vec<String>,

@@ -10,9 +10,9 @@ use pgha_harness::netns;
 use pgha_harness::results::{Machine, save, table_of, timestamp};
 use serde::Serialize;
 
-use crate::compare::{Comparison, Profile, standbys, tpcb};
+use crate::compare::{Comparison, Profile, readers, reconnect, standbys, tpcb};
 use crate::figures::{Better, Figure, Unit};
-use crate::{Plan, failover, idle, scale, sync_modes, three_members, throughput};
+use crate::{Plan, failover, floor, idle, scale, sync_modes, three_members, throughput};
 
 /// Everything measured in one run.
 #[derive(Debug, Serialize)]
@@ -219,12 +219,23 @@ pub(crate) enum RowName {
     SyncThroughput,
     /// How often saturation drops synchronous standbys.
     SyncStandbys,
+    /// Many TLS clients reconnect after a failover, beside Patroni behind HAProxy.
+    Reconnect,
+    /// The gap on the read-only port while the primary changes.
+    Readers,
+    /// A failover and a switchover of plain PostgreSQL.
+    Floor,
 }
 
 pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Figure>> {
     let namespaces = matches!(
         row,
-        RowName::Cut | RowName::Frozen | RowName::SyncThroughput | RowName::SyncStandbys
+        RowName::Cut
+            | RowName::Frozen
+            | RowName::SyncThroughput
+            | RowName::SyncStandbys
+            | RowName::Reconnect
+            | RowName::Readers
     );
     if let Some(obstacle) = netns::unavailable_reason().filter(|_| namespaces) {
         anyhow::bail!(obstacle);
@@ -237,6 +248,9 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         RowName::Modes => return sync_modes::measure(plan.rounds).await,
         RowName::SyncThroughput => return tpcb::measure(plan).await,
         RowName::SyncStandbys => return standbys::measure(plan).await,
+        RowName::Reconnect => return reconnect::measure(plan).await,
+        RowName::Readers => return readers::measure(plan).await,
+        RowName::Floor => return floor::measure(plan).await,
         _ => {}
     }
     // Raise the limit before the members start, so that they inherit it.
@@ -261,7 +275,10 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         | RowName::Scale
         | RowName::Modes
         | RowName::SyncThroughput
-        | RowName::SyncStandbys => Ok(Vec::new()),
+        | RowName::SyncStandbys
+        | RowName::Reconnect
+        | RowName::Readers
+        | RowName::Floor => Ok(Vec::new()),
     }?;
     cluster.finish();
     Ok(figures)

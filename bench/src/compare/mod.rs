@@ -4,6 +4,8 @@ mod journal;
 mod loaded;
 mod patroni;
 mod profile;
+pub(crate) mod readers;
+pub(crate) mod reconnect;
 mod round;
 mod scenario;
 pub(crate) mod standbys;
@@ -87,13 +89,14 @@ async fn measure_system<S: System>(
             // Loop devices are slower, so only the row that needs them gets them.
             loop_disks: scenario == Scenario::HungDisk,
             quorum_commit: false,
+            trusted_tls: false,
         };
         if let Some(system) = running.take_if(|_| setup.loop_disks) {
             system.stop(false);
         }
         let rounds = match scenario.is_repeated() {
             true => plan.rounds.min(S::ROUNDS_MAX),
-            false => 1,
+            false => plan.slow_rounds,
         };
         let fault = scenario.title();
         let mut row = Row {

@@ -12,7 +12,7 @@ use pgha_harness::loop_disk::LoopDisk;
 use pgha_harness::netns::{Namespace, Network, READ_WRITE};
 use pgha_harness::process::{self, KillOnDrop};
 use pgha_harness::scratch::Scratch;
-use pgha_harness::sql::Target;
+use pgha_harness::sql::{Target, Tls};
 use pgha_harness::{http, member, plain, wait};
 use serde::Deserialize;
 use serde_json::json;
@@ -32,6 +32,7 @@ const HAPROXY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fields are dropped in this order: processes before their disks and network.
 pub(super) struct Patroni {
+    haproxy: Option<KillOnDrop>,
     services: Vec<KillOnDrop>,
     disks: Vec<LoopDisk>,
     network: Network,
@@ -156,26 +157,32 @@ impl Patroni {
         Ok(serde_json::from_str::<Topology>(&answer.body)?.members)
     }
 
-    /// Starts HAProxy on a host, and returns its port, which leads to the primary.
-    pub(super) async fn start_haproxy(&mut self, host: usize) -> anyhow::Result<Target> {
-        let address = at(host, HAPROXY);
+    /// Starts HAProxy on a host, with the health checks of Patroni's own example.
+    fn spawn_haproxy(&self, host: usize) -> anyhow::Result<KillOnDrop> {
         let mut config = format!(
-            "global\n maxconn 100\n\
-             defaults\n mode tcp\n timeout connect 4s\n timeout client 30m\n timeout server 30m\n\
-             listen primary\n bind {address}\n option httpchk GET /primary\n"
+            "global\n maxconn 5000\n\
+             defaults\n mode tcp\n retries 2\n timeout connect 4s\n timeout check 5s\n \
+             timeout client 30m\n timeout server 30m\n\
+             listen primary\n bind {}\n option httpchk GET /primary\n \
+             default-server inter 3s fall 3 rise 2 on-marked-down shutdown-sessions\n",
+            at(host, HAPROXY)
         );
         for host in 0..HOSTS {
             let (name, server) = (name(host), at(host, READ_WRITE));
-            config += &format!(" server {name} {server} check port {REST_API} inter 3s\n");
+            config += &format!(" server {name} {server} check port {REST_API}\n");
         }
-        let file = self.scratch.path().join("haproxy.cfg");
+        let file = self.directory(host).with_extension("cfg");
         std::fs::write(&file, config)?;
         let mut haproxy = Namespace::command(Some(self.network.host(host)), "haproxy");
-        haproxy
-            .args(["-q", "-db", "-f"])
-            .arg(file)
-            .stdin(Stdio::null());
-        self.services.push(KillOnDrop(haproxy.spawn()?));
+        haproxy.args(["-q", "-db", "-f"]).arg(file);
+        Ok(KillOnDrop(haproxy.stdin(Stdio::null()).spawn()?))
+    }
+
+    /// Moves HAProxy to a host, and returns its port, which leads to the primary.
+    pub(super) async fn start_haproxy(&mut self, host: usize) -> anyhow::Result<Target> {
+        let address = at(host, HAPROXY);
+        self.haproxy = None;
+        self.haproxy = Some(self.spawn_haproxy(host)?);
         let port = Target {
             address,
             ..self.port(host)?
@@ -216,6 +223,7 @@ impl System for Patroni {
         )?;
         let scratch = Scratch::new(&account)?;
         let mut cluster = Self {
+            haproxy: None,
             services: Vec::new(),
             disks: Vec::new(),
             network: Network::new(HOSTS)?,
@@ -269,6 +277,14 @@ impl System for Patroni {
             namespace: Some(self.network.client().clone()),
             password: plain::PASSWORD.to_owned(),
             tls: None,
+        })
+    }
+
+    async fn shared_port(&mut self, host: usize) -> anyhow::Result<Target> {
+        let tls = Some(Tls::trusting(&self.certificate.certificate)?);
+        Ok(Target {
+            tls,
+            ..self.start_haproxy(host).await?
         })
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_harness::hiccup::Hiccup;
+use pgha_harness::hiccup::{Hiccup, Hosts};
 use pgha_harness::load::{self, Attempt, Load, LoadOptions};
 use pgha_harness::netns::Cut;
 use pgha_harness::{checker, process, wait};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// A permanent fault is ended after this if no failover comes.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a restarted voter to vote again, and for late reactions to a fault.
-const SETTLE_DELAY: Duration = Duration::from_secs(3);
+pub(super) const SETTLE_DELAY: Duration = Duration::from_secs(3);
 const ROWS: usize = 30;
 
 /// What a fault cost.
@@ -252,10 +252,13 @@ async fn targets(system: &impl System, primary: usize) -> anyhow::Result<Targets
     // The members are named n1, n2 and n3.
     let sql = "SELECT right(application_name, 1)::int - 1 FROM pg_stat_replication \
         ORDER BY sync_state = 'async' LIMIT 1";
+    let oldest_client = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgha-chaos' \
+        ORDER BY backend_start LIMIT 1";
     Ok(Targets {
         primary,
         standby: postgres.value::<i32>(sql).await?.try_into()?,
         postgres_port: postgres.address.port(),
+        backend: postgres.value(oldest_client).await?,
     })
 }
 
@@ -269,12 +272,8 @@ async fn inject(
     let hosts = system.hosts()?;
     let mut timed_out = false;
     match fault {
-        Fault::Crash => {
-            process::signal(primary.pid, Signal::SIGKILL);
-            // Polling the status would take processor time from the recovery.
-            sleep(Duration::from_secs(1)).await;
-            Ok(())
-        }
+        Fault::Crash => kill(primary.pid).await,
+        Fault::BackendCrash(pid) => kill(pid).await,
         Fault::Switchover => system.switchover(primary.host).await,
         Fault::Timed(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
         Fault::Partial(cut) => Hiccup::Links(cut).run(hosts, FAILOVER_TIMEOUT).await,
@@ -289,20 +288,32 @@ async fn inject(
                 active = Some(condition.begin(hosts).await?);
                 sleep(SETTLE_DELAY).await;
             }
-            // A host without power closes no connection, and its processes take no CPU time from the
-            // other hosts by exiting.
-            let host = hosts.network.host(primary.host);
-            let processes = host.processes();
-            hosts.network.cut(Cut::Host(primary.host))?;
-            process::signal_all(&processes, Signal::SIGSTOP);
+            cut_power(hosts, primary.host)?;
             timed_out = clients.failover_times_out().await;
-            host.kill_all();
+            hosts.network.host(primary.host).kill_all();
             active.map_or(Ok(()), |active| active.end(hosts))?;
             hosts.network.heal()?;
             system.boot(primary.host)
         }
     }?;
     Ok(timed_out)
+}
+
+async fn kill(pid: i32) -> anyhow::Result<()> {
+    process::signal(pid, Signal::SIGKILL);
+    // Polling the status would take processor time from the recovery.
+    sleep(Duration::from_secs(2)).await;
+    Ok(())
+}
+
+/// A host without power closes no connection, and its processes take no CPU time from the other hosts
+/// by exiting. Returns when it was disconnected.
+pub(super) fn cut_power(hosts: Hosts<'_>, host: usize) -> anyhow::Result<Instant> {
+    let processes = hosts.network.host(host).processes();
+    hosts.network.cut(Cut::Host(host))?;
+    let cut_at = Instant::now();
+    process::signal_all(&processes, Signal::SIGSTOP);
+    Ok(cut_at)
 }
 
 /// Returns the longest gap that ends after `since`, and the number of lost rows. A lost row does

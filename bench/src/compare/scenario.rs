@@ -40,6 +40,7 @@ pub(crate) enum Scenario {
     LossyPrimary,
     StandbyLink,
     LoadedCrash,
+    LoadedBackendCrash,
     LoadedHostLoss,
     LoadedSwitchover,
 }
@@ -49,6 +50,8 @@ pub(crate) enum Scenario {
 pub(super) enum Fault {
     /// `kill -9` of the primary's postmaster.
     Crash,
+    /// `kill -9` of this backend, as by the OOM killer.
+    BackendCrash(i32),
     /// The primary's host loses power, optionally under a condition that lasts until the failover.
     HostLoss(Option<Hiccup>),
     Switchover,
@@ -67,6 +70,8 @@ pub(super) struct Targets {
     /// A replica that commits wait for, if there is one.
     pub(super) standby: usize,
     pub(super) postgres_port: u16,
+    /// A client's backend on the primary.
+    pub(super) backend: i32,
 }
 
 impl Scenario {
@@ -94,6 +99,7 @@ impl Scenario {
             Self::LossyPrimary => "primary loses 30% of packets to members",
             Self::StandbyLink => "link to a synchronous standby fails",
             Self::LoadedCrash => "crash of PostgreSQL, loaded",
+            Self::LoadedBackendCrash => "crash of one backend, loaded",
             Self::LoadedHostLoss => "loss of the primary's host, loaded",
             Self::LoadedSwitchover => "switchover, loaded",
         }
@@ -103,6 +109,7 @@ impl Scenario {
         let primary = targets.primary;
         match self {
             Self::Crash | Self::LoadedCrash => Fault::Crash,
+            Self::LoadedBackendCrash => Fault::BackendCrash(targets.backend),
             Self::HostLoss | Self::LoadedHostLoss => Fault::HostLoss(None),
             Self::PlannedSwitchover | Self::LoadedSwitchover => Fault::Switchover,
             Self::Blip1 => Fault::Timed(Hiccup::Blip, 1_000),
@@ -128,7 +135,7 @@ impl Scenario {
         }
     }
 
-    /// Returns true for the rows that get several rounds. The others mostly wait, and get one.
+    /// Returns true for the rows that get `--rounds`. The others mostly wait, and get `--slow-rounds`.
     pub(super) const fn is_repeated(self) -> bool {
         matches!(self, Self::Crash | Self::HostLoss | Self::PlannedSwitchover) || self.is_loaded()
     }
@@ -136,7 +143,10 @@ impl Scenario {
     pub(crate) const fn is_loaded(self) -> bool {
         matches!(
             self,
-            Self::LoadedCrash | Self::LoadedHostLoss | Self::LoadedSwitchover
+            Self::LoadedCrash
+                | Self::LoadedBackendCrash
+                | Self::LoadedHostLoss
+                | Self::LoadedSwitchover
         )
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Setup {
     pub(super) loop_disks: bool,
     /// Patroni's commits wait for either standby, as pgha's do, instead of a designated one.
     pub(super) quorum_commit: bool,
+    /// pgha's servers have a certificate like Patroni's, for [`System::shared_port`].
+    pub(super) trusted_tls: bool,
 }
 
 impl Setup {
@@ -54,6 +56,7 @@ impl Setup {
             load: Some(plan.profile),
             loop_disks: false,
             quorum_commit: false,
+            trusted_tls: false,
         }
     }
 
@@ -79,6 +82,8 @@ pub(super) trait System: Sized {
     fn hosts(&self) -> anyhow::Result<Hosts<'_>>;
     /// Port 5432 of a host, from the clients' namespace.
     fn port(&self, host: usize) -> anyhow::Result<Target>;
+    /// A port on a host that leads to the primary, with TLS.
+    async fn shared_port(&mut self, host: usize) -> anyhow::Result<Target>;
     /// PostgreSQL itself on a host.
     fn postgres(&self, host: usize) -> anyhow::Result<Target>;
     /// pgha's journal; `None` for another system.
@@ -98,6 +103,13 @@ pub(super) trait System: Sized {
 /// pgha with a secret, and with the memory settings that Patroni's servers have.
 pub(super) struct Pgha(Cluster);
 
+impl Pgha {
+    /// The read-only port of a host.
+    pub(super) fn read_only_port(&self, host: usize) -> anyhow::Result<Target> {
+        self.0.read_only(&self.0.members[host].name)
+    }
+}
+
 impl System for Pgha {
     const ROUNDS_MAX: usize = usize::MAX;
 
@@ -113,7 +125,7 @@ impl System for Pgha {
     async fn start(plan: &Plan, setup: Setup) -> anyhow::Result<Self> {
         let options = ClusterOptions::with_default_sizes(HOSTS).with_small_sizes();
         let mut options = options.in_namespaces().with_secret();
-        options.loop_disks = setup.loop_disks;
+        (options.loop_disks, options.tls) = (setup.loop_disks, setup.trusted_tls);
         if setup.name == SystemName::PghaAsync {
             options = options.initial("sync.mode", "async");
         }
@@ -149,6 +161,14 @@ impl System for Pgha {
 
     fn port(&self, host: usize) -> anyhow::Result<Target> {
         self.0.read_write(&self.0.members[host].name)
+    }
+
+    async fn shared_port(&mut self, host: usize) -> anyhow::Result<Target> {
+        let tls = Some(self.0.tls()?);
+        Ok(Target {
+            tls,
+            ..self.port(host)?
+        })
     }
 
     fn postgres(&self, host: usize) -> anyhow::Result<Target> {

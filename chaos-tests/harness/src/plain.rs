@@ -199,6 +199,14 @@ impl PlainPostgres {
         Ok(())
     }
 
+    /// Like [`Self::stop`] for a server that this process has started, without pg_ctl's polling delay.
+    pub fn shut_down(&mut self) -> anyhow::Result<()> {
+        let mut child = self.child.take().context("it was not started")?;
+        process::signal(child.id().try_into()?, Signal::SIGINT);
+        anyhow::ensure!(child.wait()?.success(), "the shutdown failed");
+        Ok(())
+    }
+
     /// Kills the whole process tree with SIGKILL. Its memory is released when this returns.
     pub fn kill(&mut self) {
         let kill = || {
