@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use pgha_core::alias_address::{AliasMap, POOLED};
 use tokio::net::TcpStream;
@@ -22,6 +23,9 @@ use crate::stats::count;
 
 /// Enough for an authentication request or a whole error; the relay forwards the rest.
 const ANSWER_BYTES: usize = 1024;
+/// A member that forwards a login does not see the primary's queue advance. The primary closes the
+/// connection if it does not, so this is only a backstop.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The side on which an attempt failed.
 pub(super) enum AttemptError {
@@ -47,16 +51,23 @@ impl AttemptError {
 struct Waiting {
     server: String,
     since: Instant,
-    /// No other server is left to try.
-    is_last_resort: bool,
+    limit: Duration,
 }
 
 impl Waiting {
-    fn begin(server: &str, is_last_resort: bool) -> Self {
+    /// A login has no reason to leave its last resort before the hold time is over.
+    fn begin(candidate: &Candidate, is_last_resort: bool, shared: &Shared) -> Self {
+        let limit = match &candidate.address {
+            Address::Sidecar(_, preamble) if preamble.kind == PortKind::ReadWrite => {
+                PRIMARY_TIMEOUT
+            }
+            _ if is_last_resort => shared.routes().hold_timeout,
+            _ => Duration::ZERO,
+        };
         Self {
-            server: server.to_owned(),
+            server: candidate.name.clone(),
             since: Instant::now(),
-            is_last_resort,
+            limit: limit.max(shared.limits.answer_timeout),
         }
     }
 
@@ -66,12 +77,11 @@ impl Waiting {
             let why = "no response before the end of the epoch";
             return Err(AttemptError::Server(why.to_owned()));
         }
-        let mut limit = shared.limits.answer_timeout;
-        // This member does not see another member's queue advance. But after a network outage, a
-        // new connection is faster than TCP's next retransmission.
-        if self.is_last_resort && !permit.is_silent() {
-            limit = limit.max(shared.routes().hold_timeout);
-        }
+        // After a network outage, a new connection is faster than TCP's next retransmission.
+        let limit = match permit.is_silent() {
+            true => shared.limits.answer_timeout,
+            false => self.limit,
+        };
         let answered_at = shared.answered_at.lock().get(&self.server).copied();
         let deadline = answered_at.map_or(self.since, |at| at.max(self.since)) + limit;
         match Instant::now() < deadline {
@@ -98,7 +108,7 @@ pub(super) async fn attempt(
     let own = target.as_ref().and_then(begins);
     // Counted from now on: an application opens many sessions at once.
     let _tried = own.clone().map(LoadTicket::take);
-    let waiting = Waiting::begin(&name, is_last_resort);
+    let waiting = Waiting::begin(&candidate, is_last_resort, shared);
     let mut result = try_in_turn(client, candidate, &waiting, shared).await;
     if result.is_ok() {
         shared
@@ -378,11 +388,17 @@ pub(super) async fn continue_unencrypted(
     shared: &Shared,
 ) -> Result<Upstream, AttemptError> {
     let buffered = client.buffered().to_vec();
+    // Its backend runs already, so other logins say nothing about it.
+    let waiting = Waiting {
+        server: String::new(),
+        since: Instant::now(),
+        limit: shared.limits.answer_timeout,
+    };
     let answer = exchange(
         client,
         &upstream.server,
         &buffered,
-        (&upstream.permit, &Waiting::begin("", true)),
+        (&upstream.permit, &waiting),
         shared,
     )
     .await?;

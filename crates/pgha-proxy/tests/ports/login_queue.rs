@@ -42,6 +42,8 @@ async fn a_storm_is_served_in_order_with_one_fork_for_each_client() {
         primary.serve(1, server.address);
         other.forward(1, primary.read_write);
         clients[0].expect_login().await;
+        other.hold_for(Duration::ZERO);
+        clients.push(Client::begin_login(other.read_write).await);
 
         let mut cancel = Client::connect(other.read_write).await;
         cancel.cancel(b"pid, key").await;
@@ -55,7 +57,8 @@ async fn a_storm_is_served_in_order_with_one_fork_for_each_client() {
         for client in &mut clients[1..] {
             client.expect_login().await;
         }
-        assert_eq!(server.connections(), 82);
+        assert_eq!(server.connections(), 83);
+        assert_eq!(other.count(|stats| &stats.attempts_failed_total), 0);
         // Forwarding may swap neighbours.
         let numbers = server.packets().into_iter().filter(|it| it.len() == 5);
         let order = Vec::from_iter(numbers.map(|it| it[4]));
