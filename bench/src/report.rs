@@ -242,7 +242,7 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
     }
     match row {
         RowName::Formation => return formation(plan).await,
-        RowName::Throughput => return throughput::measure().await,
+        RowName::Throughput => return throughput::measure(plan.rounds).await,
         RowName::Connections => return idle::connections().await,
         RowName::Scale => return scale::measure(plan).await,
         RowName::Modes => return sync_modes::measure(plan.rounds).await,

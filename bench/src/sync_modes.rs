@@ -15,12 +15,12 @@ use pgha_harness::plain::{self, PlainPostgres};
 const TIMEOUT: Duration = Duration::from_secs(90);
 const CLIENTS: [&str; 2] = ["1", "16"];
 /// Rounds are interleaved, so that background load affects all variants equally.
-const ROUNDS: usize = 5;
+const ROUNDS_MAX: usize = 5;
 const SCALE: &str = "10";
 
 pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let mut cluster = Cluster::start_with(ClusterOptions::new(3)).await?;
-    let mut figures = transactions(&mut cluster).await?;
+    let mut figures = transactions(&mut cluster, rounds).await?;
     cluster
         .set_synchronous(&["sync.mode=sync", "sync.count=2"], 2)
         .await?;
@@ -48,7 +48,7 @@ pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// Measures TPC-B throughput with `pgbench`, connected directly to the servers.
-async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
+async fn transactions(cluster: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let primary = cluster.primary().await?;
     let ports = [
         cluster.ports.take()?,
@@ -72,7 +72,7 @@ async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
     for clients in CLIENTS {
         // Asynchronous and synchronous, each of pgha and of plain PostgreSQL.
         let mut tps: [[Vec<f64>; 2]; 2] = Default::default();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds.min(ROUNDS_MAX) {
             for (mode, tps) in ["async", "sync"].into_iter().zip(&mut tps) {
                 let standbys = if mode == "sync" { 2 } else { 0 };
                 cluster

@@ -12,7 +12,7 @@ use pgha_harness::plain::HaProxy;
 use pgha_harness::{plain, process};
 
 /// Rounds are interleaved, so that background load affects all paths equally.
-const ROUNDS: usize = 5;
+const ROUNDS_MAX: usize = 5;
 const SECONDS: &str = "5";
 const SCALE: &str = "10";
 const TITLES: [&str; 3] = ["direct", "pgha", "HAProxy"];
@@ -31,7 +31,7 @@ pub(super) struct Sample {
     cpu_us: Option<f64>,
 }
 
-pub(super) async fn measure() -> anyhow::Result<Vec<Figure>> {
+pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let options =
         ClusterOptions::with_default_sizes(1).initial("postgres.parameters.max_connections", 300);
     let mut cluster = Cluster::start_with(options).await?;
@@ -55,7 +55,7 @@ pub(super) async fn measure() -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (title, script, clients) in WORKLOADS {
         let mut samples: [Vec<Sample>; 3] = Default::default();
-        for round in 0..ROUNDS {
+        for round in 0..rounds.min(ROUNDS_MAX) {
             for step in 0..paths.len() {
                 // Each path is first, second and last in turn.
                 let which = (round + step) % paths.len();
