@@ -14,7 +14,6 @@ const DESCRIPTORS_PER_SESSION: u64 = 2;
 /// Left to the Raft group, HTTP and the probes when too many clients connect.
 const DESCRIPTORS_RESERVED_MAX: u64 = 256;
 const LOGINS_PER_CORE: usize = 4;
-/// These relay over a million queries a second.
 const WORKERS_MAX: usize = 64;
 
 /// Limits of the ports. The defaults suit any cluster; tests shorten them.
