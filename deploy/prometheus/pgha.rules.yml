@@ -5,8 +5,23 @@
 groups:
   - name: pgha
     rules:
+      # These three series exist only while their condition holds. They precede the alerts that use them.
+      # A member without a quorum may have an outdated view, which must not suppress an alert.
+      - record: pgha:standby_cluster
+        expr: min by (cluster) (pgha_standby_cluster) == 1
+      - record: pgha:member_in_maintenance
+        expr: max by (cluster, member) (pgha_member_maintenance and on (cluster, instance) pgha_quorum == 1) == 1
+      # A member that is down cannot report its name, so this remembers the name for 7 days.
+      - record: pgha:instance_in_maintenance
+        expr: max by (cluster, instance) (last_over_time(pgha_info[7d]) and on (cluster, member) pgha:member_in_maintenance)
       - alert: PghaNoPrimary
-        expr: sum by (cluster) (pgha_gate_open) == 0
+        # Allows 2 minutes for the promotion of a standby cluster, and for planned work on the last primary.
+        # After a switchover, the new primary may not have been scraped yet.
+        expr: >-
+          sum by (cluster) (pgha_gate_open) == 0
+          unless on (cluster) max_over_time(pgha:standby_cluster[2m])
+          unless on (cluster) (max_over_time(pgha_gate_open[2m]) == 1 and on (cluster, instance) pgha:instance_in_maintenance)
+          unless on (cluster) time() - pgha_last_change_timestamp_seconds{cause="switchover"} < 120
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -24,13 +39,13 @@ groups:
         annotations:
           summary: The cluster has no quorum and cannot accept writes
       - alert: PghaMemberDown
-        expr: up{job="pgha"} == 0
+        expr: up{job="pgha"} == 0 unless on (cluster, instance) pgha:instance_in_maintenance
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Member {{ $labels.instance }} is unreachable
       - alert: PghaMemberUnwell
-        expr: pgha_is_healthy == 0
+        expr: pgha_is_healthy == 0 unless on (cluster, instance) pgha:instance_in_maintenance
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -71,11 +86,36 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
       - alert: PghaReplicaNotStreaming
-        expr: max by (cluster, member) (pgha_member_streaming) == 0
+        expr: max by (cluster, member) (pgha_member_streaming) == 0 unless on (cluster, member) pgha:member_in_maintenance
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: Replica {{ $labels.member }} is not streaming
+      - alert: PghaMaintenanceLong
+        # Looks back 15 minutes, so that a clone that keeps failing and starting again counts as one.
+        expr: >-
+          max by (cluster, member) (pgha_member_streaming) == 0
+          and on (cluster, member) max_over_time(pgha:member_in_maintenance[15m])
+        for: 4h
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.member }} has been out of service for more than 4 hours
+      - alert: PghaStandbyNotStreaming
+        # At least one member must be expected to stream. None is during the first clone.
+        expr: >-
+          max by (cluster) (pgha_member_streaming) == 0
+          and on (cluster) pgha:standby_cluster
+          and on (cluster) (pgha_member_streaming unless on (cluster, member) pgha:member_in_maintenance)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The standby cluster is not streaming from its source
+      - alert: PghaCommitsUnprotected
+        expr: max by (cluster) (pgha_commits_wait_for == 0 and pgha_sync_expected == 1 and pgha_gate_open == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Commits wait for no standby, and may exist on one host only
       - alert: PghaWritesLost
         expr: >-
           max by (cluster, cause) (pgha_last_change_lost_bytes) > 0
@@ -147,31 +187,42 @@ groups:
         annotations:
           summary: The {{ $labels.holds }} disk on {{ $labels.instance }} has {{ $value | humanize1024 }}B free
       - alert: PghaDiskFull
-        expr: pgha_disk_spare_bytes == 0 or pgha_disk_full_in_seconds < 6 * 3600
+        # A clone looks like rapid growth, and stays in the forecast for some minutes after it ends.
+        expr: >-
+          pgha_disk_spare_bytes == 0
+          or (pgha_disk_full_in_seconds < 6 * 3600 unless on (cluster, instance) max_over_time(pgha:instance_in_maintenance[10m]))
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: The {{ $labels.holds }} disk on {{ $labels.instance }} is full or will be full within 6 hours
       - alert: PghaArchiverFails
-        expr: increase(pg_stat_archiver_failed_count[5m]) > 0
+        # PostgreSQL counts no failure if the command hangs, is killed or is not found.
+        expr: >-
+          (increase(pg_stat_archiver_failed_count[5m]) > 0 unless on (cluster, instance) pgha:instance_in_maintenance)
+          or (pgha_archive_wait_seconds > 300 and pgha_is_primary == 1)
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: WAL archiving is failing on {{ $labels.instance }}
       - alert: PghaBackupProblem
-        expr: max by (cluster) (pgha_backup_problems) > 0
+        expr: max by (cluster) (pgha_backup_problems) > 0 unless on (cluster) pgha:standby_cluster
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: Backups need attention
       - alert: PghaBackupOld
-        expr: time() - max by (cluster) (pgha_backup_last_end_timestamp_seconds) > 8 * 86400
+        # The timestamp is 0 until the first backup ends. PghaBackupProblem reports one that fails or is overdue.
+        expr: >-
+          time() - max by (cluster) (pgha_backup_last_end_timestamp_seconds != 0) > 8 * 86400
+          unless on (cluster) pgha:standby_cluster
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: The latest backup is {{ $value | humanizeDuration }} old
       - alert: PghaBackupUnproven
-        expr: time() - max by (cluster) (pgha_backup_proof_timestamp_seconds) > 15 * 86400
+        expr: >-
+          time() - max by (cluster) (pgha_backup_proof_timestamp_seconds) > 15 * 86400
+          unless on (cluster) pgha:standby_cluster
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -207,3 +207,204 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations: {summary: WAL archiving is failing on n1}
+  - name: a re-clone pages only if the member does not stream afterward
+    interval: 1m
+    input_series:
+      - {series: 'pgha_quorum{instance="n1"}', values: '1x90'}
+      - {series: 'pgha_info{instance="n2",member="db2"}', values: '1x90'}
+      - {series: 'pgha_member_maintenance{instance="n1",member="db2"}', values: '1x60 0x29'}
+      - {series: 'pgha_member_streaming{instance="n1",member="db2"}', values: '0x90'}
+      - {series: 'pgha_is_healthy{instance="n2"}', values: '0x90'}
+      - {series: 'pgha_disk_full_in_seconds{instance="n2",holds="data"}', values: '_x4 3600x85'}
+      - {series: 'pgha_disk_spare_bytes{instance="n2",holds="WAL"}', values: '4096x40 0x5 4096x43'}
+      - {series: 'pg_stat_archiver_failed_count{instance="n2"}', values: '0+3x50 150x39'}
+    alert_rule_test:
+      - {alertname: PghaMemberUnwell, eval_time: 65m, exp_alerts: []}
+      - {alertname: PghaReplicaNotStreaming, eval_time: 65m, exp_alerts: []}
+      - {alertname: PghaArchiverFails, eval_time: 40m, exp_alerts: []}
+      - {alertname: PghaDiskFull, eval_time: 30m, exp_alerts: []}
+      - alertname: PghaDiskFull
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n2, holds: WAL}
+            exp_annotations: {summary: The WAL disk on n2 is full or will be full within 6 hours}
+      - {alertname: PghaDiskFull, eval_time: 68m, exp_alerts: []}
+      - alertname: PghaDiskFull
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n2, holds: data}
+            exp_annotations: {summary: The data disk on n2 is full or will be full within 6 hours}
+      - alertname: PghaMemberUnwell
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n2}
+            exp_annotations: {summary: PostgreSQL on n2 is not serving clients}
+      - alertname: PghaReplicaNotStreaming
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: critical, member: db2}
+            exp_annotations: {summary: Replica db2 is not streaming}
+  - name: a drained member is down, and so is its namesake in another cluster
+    interval: 1m
+    input_series:
+      - {series: 'pgha_quorum{cluster="a",instance="a1"}', values: '1x260'}
+      - {series: 'pgha_member_maintenance{cluster="a",instance="a1",member="db2"}', values: '0x2 1x257'}
+      - {series: 'pgha_member_streaming{cluster="a",instance="a1",member="db2"}', values: '1x2 0x257'}
+      - {series: 'pgha_info{cluster="a",instance="a2",member="db2"}', values: '1x2 stale'}
+      - {series: 'up{job="pgha",cluster="a",instance="a2"}', values: '1x2 0x257'}
+      - {series: 'pgha_quorum{cluster="b",instance="b3"}', values: '0x260'}
+      - {series: 'pgha_member_maintenance{cluster="b",instance="b3",member="db2"}', values: '1x260'}
+      - {series: 'pgha_info{cluster="b",instance="b2",member="db2"}', values: '1x2 stale'}
+      - {series: 'up{job="pgha",cluster="b",instance="b2"}', values: '1x2 0x257'}
+    alert_rule_test:
+      - alertname: PghaMemberDown
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgha, cluster: b, instance: b2}
+            exp_annotations: {summary: Member b2 is unreachable}
+      - {alertname: PghaReplicaNotStreaming, eval_time: 3h, exp_alerts: []}
+      - {alertname: PghaMaintenanceLong, eval_time: 3h, exp_alerts: []}
+      - alertname: PghaMaintenanceLong
+        eval_time: 250m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, member: db2}
+            exp_annotations: {summary: Replica db2 has been out of service for more than 4 hours}
+  - name: a switchover or rolling restart has 2 minutes to bring back a primary
+    interval: 15s
+    input_series:
+      - {series: 'pgha_quorum{instance="n1"}', values: '1x30'}
+      - {series: 'pgha_info{instance="n1",member="db1"}', values: '1x30'}
+      - {series: 'pgha_member_maintenance{instance="n1",member="db1"}', values: '0x4 1x25'}
+      - {series: 'pgha_gate_open{instance="n1"}', values: '1x4 0x25'}
+    alert_rule_test:
+      - {alertname: PghaNoPrimary, eval_time: 90s, exp_alerts: []}
+      - {alertname: PghaNoPrimary, eval_time: 165s, exp_alerts: []}
+      - alertname: PghaNoPrimary
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: No member is accepting writes}
+  - name: the old primary is scraped after a switchover, before the new one
+    interval: 15s
+    input_series:
+      - {series: 'pgha_gate_open{instance="n1"}', values: '1x4 0x10'}
+      - {series: 'pgha_gate_open{instance="n2"}', values: '0x8 1x6'}
+      - {series: 'pgha_last_change_timestamp_seconds{instance="n1",cause="switchover"}', values: '_x5 70x10'}
+    alert_rule_test:
+      - {alertname: PghaNoPrimary, eval_time: 2m, exp_alerts: []}
+  - name: the primary fails while another member is in maintenance
+    interval: 15s
+    input_series:
+      - {series: 'pgha_quorum{instance="n2"}', values: '1x10'}
+      - {series: 'pgha_info{instance="n1",member="db1"}', values: '1x10'}
+      - {series: 'pgha_info{instance="n2",member="db2"}', values: '1x10'}
+      - {series: 'pgha_member_maintenance{instance="n2",member="db2"}', values: '1x10'}
+      - {series: 'pgha_gate_open{instance="n1"}', values: '1x4 0x5'}
+      - {series: 'pgha_gate_open{instance="n2"}', values: '0x10'}
+    alert_rule_test:
+      - alertname: PghaNoPrimary
+        eval_time: 90s
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: No member is accepting writes}
+  - name: a standby cluster clones, streams, loses its source and is promoted
+    interval: 1m
+    input_series:
+      - {series: 'pgha_standby_cluster{instance="n1"}', values: '1x70 0x20'}
+      - {series: 'pgha_quorum{instance="n1"}', values: '1x90'}
+      - {series: 'pgha_gate_open{instance="n1"}', values: '0x71 1x18'}
+      - {series: 'pgha_member_maintenance{instance="n1",member="db1"}', values: '1x20 0x69'}
+      - {series: 'pgha_member_maintenance{instance="n1",member="db2"}', values: '1x30 0x59'}
+      - {series: 'pgha_member_streaming{instance="n1",member="db1"}', values: '0x20 1x39 0x29'}
+      - {series: 'pgha_member_streaming{instance="n1",member="db2"}', values: '0x30 1x29 0x29'}
+      - {series: 'pgha_commits_wait_for{instance="n1"}', values: '0x90'}
+      - {series: 'pgha_sync_expected{instance="n1"}', values: '1x90'}
+      - {series: 'pgha_backup_problems{instance="n1"}', values: '1x90'}
+      - {series: 'pgha_backup_proof_timestamp_seconds{instance="n1"}', values: '-1728000x90'}
+    alert_rule_test:
+      - {alertname: PghaStandbyNotStreaming, eval_time: 20m, exp_alerts: []}
+      - {alertname: PghaReplicaNotStreaming, eval_time: 20m, exp_alerts: []}
+      - {alertname: PghaStandbyNotStreaming, eval_time: 30m, exp_alerts: []}
+      - {alertname: PghaNoPrimary, eval_time: 50m, exp_alerts: []}
+      - {alertname: PghaStandbyNotStreaming, eval_time: 50m, exp_alerts: []}
+      - {alertname: PghaReplicaNotStreaming, eval_time: 50m, exp_alerts: []}
+      - {alertname: PghaCommitsUnprotected, eval_time: 50m, exp_alerts: []}
+      - {alertname: PghaBackupProblem, eval_time: 50m, exp_alerts: []}
+      - {alertname: PghaBackupUnproven, eval_time: 50m, exp_alerts: []}
+      - alertname: PghaStandbyNotStreaming
+        eval_time: 68m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: The standby cluster is not streaming from its source}
+      - {alertname: PghaNoPrimary, eval_time: 71m45s, exp_alerts: []}
+      - {alertname: PghaStandbyNotStreaming, eval_time: 80m, exp_alerts: []}
+      - alertname: PghaBackupProblem
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: Backups need attention}
+      - alertname: PghaBackupUnproven
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: The last successful test restore was 20d 1h 30m 0s ago}
+  - name: one isolated member still believes in a standby cluster
+    interval: 1m
+    input_series:
+      - {series: 'pgha_standby_cluster{instance="n1"}', values: '1x10'}
+      - {series: 'pgha_standby_cluster{instance="n2"}', values: '0x10'}
+      - {series: 'pgha_gate_open{instance="n2"}', values: '0x10'}
+    alert_rule_test:
+      - alertname: PghaNoPrimary
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: No member is accepting writes}
+  - name: commits without a standby
+    interval: 1m
+    input_series:
+      - {series: 'pgha_commits_wait_for{cluster="alone",instance="n1"}', values: '1x5 0x14'}
+      - {series: 'pgha_sync_expected{cluster="alone",instance="n1"}', values: '1x20'}
+      - {series: 'pgha_gate_open{cluster="alone",instance="n1"}', values: '1x20'}
+      - {series: 'pgha_commits_wait_for{cluster="protected",instance="n1"}', values: '1x20'}
+      - {series: 'pgha_sync_expected{cluster="protected",instance="n1"}', values: '1x20'}
+      - {series: 'pgha_gate_open{cluster="protected",instance="n1"}', values: '1x20'}
+      - {series: 'pgha_commits_wait_for{cluster="async",instance="n1"}', values: '0x20'}
+      - {series: 'pgha_sync_expected{cluster="async",instance="n1"}', values: '0x20'}
+      - {series: 'pgha_gate_open{cluster="async",instance="n1"}', values: '1x20'}
+    alert_rule_test:
+      - {alertname: PghaCommitsUnprotected, eval_time: 9m, exp_alerts: []}
+      - alertname: PghaCommitsUnprotected
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: alone}
+            exp_annotations: {summary: 'Commits wait for no standby, and may exist on one host only'}
+  - name: archive_command hangs or is not found
+    interval: 1m
+    input_series:
+      - {series: 'pg_stat_archiver_failed_count{instance="n1"}', values: '0x30'}
+      - {series: 'pgha_archive_wait_seconds{instance="n1"}', values: '0+60x30'}
+      - {series: 'pgha_is_primary{instance="n1"}', values: '1x30'}
+      - {series: 'pgha_archive_wait_seconds{instance="n2"}', values: '0+60x30'}
+      - {series: 'pgha_is_primary{instance="n2"}', values: '0x30'}
+    alert_rule_test:
+      - {alertname: PghaArchiverFails, eval_time: 12m, exp_alerts: []}
+      - alertname: PghaArchiverFails
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations: {summary: WAL archiving is failing on n1}
+  - name: an old backup, no backup yet, and a standby cluster
+    interval: 1m
+    input_series:
+      - {series: 'pgha_backup_last_end_timestamp_seconds{cluster="old"}', values: '-777600x30'}
+      - {series: 'pgha_backup_last_end_timestamp_seconds{cluster="new"}', values: '0x30'}
+      - {series: 'pgha_backup_last_end_timestamp_seconds{cluster="standby"}', values: '-777600x30'}
+      - {series: 'pgha_standby_cluster{cluster="standby"}', values: '1x30'}
+    alert_rule_test:
+      - {alertname: PghaBackupOld, eval_time: 10m, exp_alerts: []}
+      - alertname: PghaBackupOld
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: old}
+            exp_annotations: {summary: The latest backup is 9d 0h 20m 0s old}
