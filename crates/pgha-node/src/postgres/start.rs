@@ -1,7 +1,6 @@
 //! Starts PostgreSQL through the guard, or takes over a standby that an earlier sidecar left
 //! running.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -25,24 +24,8 @@ use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
 use super::slot_copies::install_slot_copies;
-use super::{LocalPostgres, Worker};
+use super::{LocalPostgres, Worker, postgres_environment};
 
-/// Variables that PostgreSQL gets from the sidecar's environment; nothing else, as there may be
-/// secrets in it.
-const INHERITED_ENV: [&str; 10] = [
-    "LOCPATH",
-    "LOCALE_ARCHIVE",
-    "HOME",
-    "LD_LIBRARY_PATH",
-    "PATH",
-    // The children of the postmaster must not inherit its protection from the OOM killer (manual,
-    // 18.4.4 "Linux Memory Overcommit").
-    "PG_OOM_ADJUST_FILE",
-    "PG_OOM_ADJUST_VALUE",
-    "SSL_CERT_FILE",
-    "TMPDIR",
-    "TZ",
-];
 /// A PostgreSQL that does not answer within this time is not taken over.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a child that the earlier sidecar was spawning may still hold that sidecar's sockets.
@@ -136,11 +119,7 @@ fn plan(
     if let Some(own_file) = server.sanitize_config_files() {
         command.args.extend(["-c".to_owned(), own_file]);
     }
-    let mut env: BTreeMap<String, String> = INHERITED_ENV
-        .iter()
-        .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)))
-        .collect();
-    env.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
+    let mut env = postgres_environment();
     env.extend(server.reserve_library_env().into_iter().flatten());
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);

@@ -1,0 +1,65 @@
+//! The environment of PostgreSQL, which `archive_command` and `restore_command` inherit.
+
+use std::collections::BTreeMap;
+
+/// Prefixes of variables that configure an HA manager, and so may hold its secrets.
+const MANAGER_PREFIXES: [&str; 5] = ["PGHA_", "PATRONI_", "POSTGRES_", "REPLICATION_", "ETCD"];
+const WITHHELD: [&str; 9] = [
+    // Passwords of PostDock's image.
+    "CHECK_PASSWORD",
+    "PCP_PASSWORD",
+    // pgha reads PostgreSQL's messages, and preloads its own library.
+    "LANGUAGE",
+    "LD_PRELOAD",
+    // These address the sidecar.
+    "LISTEN_FDS",
+    "NOTIFY_SOCKET",
+    "WATCHDOG_PID",
+    "WATCHDOG_USEC",
+    // PostgreSQL would ignore a lock file that names this process.
+    pgha_data::IGNORED_PID,
+];
+
+/// The sidecar's environment without pgha's secrets.
+pub fn postgres_environment() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let mut environment: BTreeMap<_, _> =
+        variables.filter(|(name, _)| is_inherited(name)).collect();
+    environment.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
+    environment
+}
+
+pub(crate) fn is_inherited(name: &str) -> bool {
+    // `PGPASSWORD`, `PGSSLMODE` and the like would apply to replication and to foreign servers.
+    let is_libpq = name.starts_with("PG")
+        && !["PG_", "PGBACKREST_", "PGPROBACKUP_"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix));
+    !is_libpq
+        && !WITHHELD.contains(&name)
+        && !MANAGER_PREFIXES.iter().any(|it| name.starts_with(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archivers_get_their_variables_and_no_secret_of_pgha() {
+        for name in [
+            "AWS_SECRET_ACCESS_KEY",
+            "WALG_S3_PREFIX",
+            "PGBACKREST_REPO1_S3_KEY",
+            "PG_OOM_ADJUST_FILE",
+            "https_proxy",
+        ] {
+            assert!(is_inherited(name), "{name}");
+        }
+        for name in pgha_config::secret_variables()
+            .chain(["PGPASSWORD", "PGPORT", "REPLICATION_PASSWORD"].map(str::to_owned))
+        {
+            assert!(!is_inherited(&name), "{name}");
+        }
+    }
+}
