@@ -1,6 +1,7 @@
 //! Health checks for problems that later return wrong rows or block clients: collation mismatches,
 //! corrupt pages, vacuum blockers (wraparound) and lock queues (decision 0043).
 
+mod archiver;
 mod collation;
 mod commit_status;
 mod external_replication;
@@ -49,6 +50,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = poll_sessions(monitor, session) => failed,
         failed = external_replication::watch(monitor, session) => failed,
         failed = commit_status::watch(monitor, session) => failed,
+        failed = archiver::watch(monitor, session) => failed,
         failed = replay::watch(monitor, session) => failed,
     };
     tracing::debug!(%error, "could not monitor sessions");
@@ -60,6 +62,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     wraparound::report(monitor, &[], None);
     external_replication::clear(monitor);
     commit_status::clear(monitor);
+    archiver::clear(monitor);
     replay::clear(monitor);
 }
 

@@ -1,5 +1,6 @@
 //! The queries of the health checks.
 
+pub(crate) mod archiver;
 pub mod drill;
 pub mod durability;
 pub mod horizon;
