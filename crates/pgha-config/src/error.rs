@@ -73,9 +73,21 @@ pub enum ConfigError {
          run`, or `User=postgres` in systemd"
     )]
     Root,
+    /// Several errors, each on a line of its own.
+    #[error("the configuration has {} errors:{}", .0.len(), lines(.0))]
+    Several(Vec<ConfigError>),
+}
+
+fn lines(errors: &[ConfigError]) -> String {
+    let lines = errors.iter().map(|error| format!("\n  {error}"));
+    lines.collect()
 }
 
 impl ConfigError {
+    pub(crate) fn all_of(errors: Vec<Self>) -> Self {
+        <[Self; 1]>::try_from(errors).map_or_else(Self::Several, |[only]| only)
+    }
+
     pub(crate) fn refused(key: &'static str, what: impl Into<String>) -> Self {
         let what = what.into();
         Self::Refused { key, what }

@@ -137,3 +137,25 @@ pub(crate) fn merge(
     }
     given
 }
+
+/// Removes the item or key that `error` is about, so that parsing can find the next error. Returns
+/// false if that is not possible.
+pub(crate) fn remove_refused(
+    given: &mut BTreeMap<&'static str, GivenItems>,
+    error: &ConfigError,
+) -> bool {
+    let (key, value) = match error {
+        ConfigError::Value { key, value, .. } => (key, Some(value)),
+        ConfigError::Refused { key, .. } | ConfigError::Unreadable { key, .. } => (key, None),
+        _ => return false,
+    };
+    let items = given.get_mut(key).map(|it| &mut it.items);
+    if let Some(items) = items.filter(|items| items.len() > 1)
+        && let Some(at) = items.iter().position(|item| Some(item) == value)
+    {
+        items.remove(at);
+        return true;
+    }
+    // Other keys derive from these, and would get errors that the user has not made.
+    !["name", "data_dir", "postgres.data_dir"].contains(key) && given.remove(key).is_some()
+}

@@ -135,6 +135,18 @@ pub struct Config {
 impl Config {
     /// Reads the file, if one is named, and parses all sources. Nothing else is touched.
     pub fn load(args: &ConfigArgs, env: &ProcessEnv) -> Result<Self, ConfigError> {
+        match Self::load_leniently(args, env)? {
+            (config, errors) if errors.is_empty() => Ok(config),
+            (_, errors) => Err(ConfigError::all_of(errors)),
+        }
+    }
+
+    /// Like [`Self::load`], but leaves out what is wrong in a Patroni file, and returns the errors.
+    /// No member may run with the result unless there are none.
+    pub fn load_leniently(
+        args: &ConfigArgs,
+        env: &ProcessEnv,
+    ) -> Result<(Self, Vec<ConfigError>), ConfigError> {
         let named = env.variables.get(layers::CONFIG_VARIABLE);
         let path = args.file.clone().or_else(|| named.map(PathBuf::from));
         let flags = layers::merge(args, env, BTreeMap::new(), &BTreeSet::new());
@@ -157,10 +169,32 @@ impl Config {
             }
             patroni::translate_member_slots(&mut given);
         }
-        let mut config = parse::parse(given, env, path.as_deref())?;
+        let mut errors = Vec::new();
+        let parsed = loop {
+            match parse::parse(given.clone(), env, path.as_deref()) {
+                Err(error) if content.is_patroni && layers::remove_refused(&mut given, &error) => {
+                    errors.push(error);
+                }
+                parsed => break parsed,
+            }
+        };
+        let is_new = !parsed.as_ref().is_ok_and(|it| it.raft_dir().exists());
+        let (blocking, ignored): (Vec<_>, Vec<_>) = (content.unsupported.into_iter())
+            .partition(|it| it.severity.blocks_start(&explicit, is_new));
+        errors.extend(blocking.into_iter().map(|it| ConfigError::File {
+            path: path.clone().unwrap_or_default(),
+            what: format!("cannot apply `{}`: {}", it.key, it.instead),
+        }));
+        let mut config = match parsed {
+            Ok(config) => config,
+            Err(error) => {
+                errors.insert(0, error);
+                return Err(ConfigError::all_of(errors));
+            }
+        };
         config.is_patroni = content.is_patroni;
         content.overridden.retain(|key, _| !flags.contains_key(key));
-        patroni::refuse_moved_data(&config, &content.overridden)?;
+        errors.extend(patroni::refuse_moved_data(&config, &content.overridden).err());
         if !content.irrelevant.is_empty() {
             let keys = content.irrelevant.join(", ");
             config.warnings.push(Warning::IrrelevantKeys(keys));
@@ -168,31 +202,19 @@ impl Config {
         config
             .warnings
             .extend(content.typographic_quotes.map(Warning::InFile));
-        let is_new = !config.raft_dir().exists();
-        config.warnings.extend(warning::unknown_variables(
-            env,
-            &explicit,
-            is_new,
-            path.is_some(),
-        )?);
-        for patroni::UnsupportedKey {
-            key,
-            instead,
-            severity,
-        } in content.unsupported
-        {
-            if severity.blocks_start(&explicit, is_new) {
-                let path = path.unwrap_or_default();
-                let what = format!("cannot apply `{key}`: {instead}");
-                return Err(ConfigError::File { path, what });
-            }
-            if !severity.is_replaced(&explicit) {
-                config
-                    .warnings
-                    .push(Warning::UnsupportedKey { key, instead });
-            }
+        match warning::unknown_variables(env, &explicit, is_new, path.is_some()) {
+            Ok(warnings) => config.warnings.extend(warnings),
+            Err(error) => errors.push(error),
         }
-        Ok(config)
+        let ignored = ignored.into_iter();
+        let ignored = ignored.filter(|it| !it.severity.is_replaced(&explicit));
+        config
+            .warnings
+            .extend(ignored.map(|it| Warning::UnsupportedKey {
+                key: it.key,
+                instead: it.instead,
+            }));
+        Ok((config, errors))
     }
 
     /// Whether this member can authenticate other members.
