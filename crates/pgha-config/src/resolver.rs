@@ -262,6 +262,13 @@ fn table(config: &Config) -> String {
             "" => "-",
             value => value,
         };
+        // A Patroni file yields dozens of these.
+        let next_line = format!("\n{:1$}", "", key_width + 10);
+        let value = match key {
+            "initial" => value.replace(';', &next_line),
+            "postgres.server_hba" => value.replace(" | ", &next_line),
+            _ => value.to_owned(),
+        };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{source:<8} {key:<key_width$} {value}");
     }
