@@ -1,5 +1,6 @@
 //! Translates Patroni's cluster-wide settings: `bootstrap.dcs`.
 
+use pgha_core::lease::FAILOVER_DELAY_MS_MAX;
 use pgha_core::settings::SLOT_PREFIX;
 use pgha_data::existing::synchronous_standby_count;
 use pgha_input::yaml::Node;
@@ -94,15 +95,34 @@ fn translate_timeouts(file: &mut Translator) {
         };
         file.set_initial(SLOTS, "slot_ttl", &ttl);
     }
-    const LEASE: &str = "bootstrap.dcs.ttl";
-    let ttl = file.number(LEASE);
-    match ttl.and_then(|seconds| seconds.parse::<u64>().ok()) {
-        Some(seconds) if seconds > TTL => file.warn_unsupported(
-            LEASE,
-            "use lease_ms to set how long a host or network stall is tolerated (default: 1.5 s)",
-        ),
-        Some(_) => file.mark_irrelevant(LEASE),
-        None => {}
+    translate_ttl(file);
+}
+
+/// Patroni waits for a silent primary until its key expires. An asynchronous failover can lose
+/// commits, so pgha must not be quicker to make one.
+fn translate_ttl(file: &mut Translator) {
+    const KEY: &str = "bootstrap.dcs.ttl";
+    let seconds = file.take_as(KEY, "a number of seconds", |node| {
+        node.read()?
+            .trim()
+            .trim_end_matches('s')
+            .parse::<u64>()
+            .ok()
+    });
+    let delay_ms = seconds.unwrap_or(TTL).saturating_mul(1000);
+    if file.setting("sync.mode").is_none_or(|mode| mode == "async") {
+        let delay_ms = delay_ms.min(FAILOVER_DELAY_MS_MAX).to_string();
+        file.set_initial(KEY, "failover_delay_ms", &delay_ms);
+    } else if seconds > Some(TTL) && file.setting("failover_delay_ms").is_none() {
+        file.warn_unsupported(
+            KEY,
+            format!(
+                "a synchronous cluster fails over without delay; to wait as long as Patroni, set \
+                 failover_delay_ms={delay_ms}"
+            ),
+        );
+    } else if seconds.is_some() {
+        file.mark_irrelevant(KEY);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::resolver::parse_bool;
 
 /// Sections and keys that need no counterpart: Patroni's DCS, its loop, what it advertises, and how
 /// it connects to PostgreSQL.
-const IRRELEVANT_KEYS: [&str; 58] = [
+const IRRELEVANT_KEYS: [&str; 57] = [
     "bootstrap.dcs.check_timeline",
     "bootstrap.dcs.failsafe_mode",
     "bootstrap.dcs.ignore_slots",
@@ -24,7 +24,6 @@ const IRRELEVANT_KEYS: [&str; 58] = [
     "bootstrap.dcs.primary_race_backoff",
     "bootstrap.dcs.primary_stop_timeout",
     "bootstrap.dcs.retry_timeout",
-    "bootstrap.dcs.ttl",
     "consul",
     "ctl",
     "etcd",
