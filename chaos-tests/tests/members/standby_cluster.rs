@@ -233,3 +233,33 @@ async fn the_slots_of_a_standby_cluster_survive_a_switchover_at_its_source() -> 
     site_a.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_forms_as_a_standby_and_is_promoted() -> anyhow::Result<()> {
+    let (site_a, _) = source(1).await?;
+    let options = ClusterOptions::new(2)
+        .flag("--standby-source", &read_write_ports(&site_a))
+        .flag("--standby-user", "site_b");
+    let mut site_b = Cluster::prepare(options)?;
+    for member in &mut site_b.members {
+        let password = (
+            "PGHA_STANDBY_PASSWORD".to_owned(),
+            "its password".to_owned(),
+        );
+        member.environment.push(password);
+    }
+    site_b.restart_stopped()?;
+    until_rows(&site_b, "notes", 100).await?;
+    site_b.ctl().run_ok(&["wait"]).await?;
+    ensure!(site_b.history().await?.is_empty(), "it has had a primary");
+    let doctor = site_b.ctl().run(&["doctor"]).await?.stdout;
+    ensure!(doctor.contains("no commits of its own"), "{doctor}");
+
+    demote_to_standby(&site_a, &site_b).await?;
+    site_b.ctl().run_ok(&["promote-cluster", "--yes"]).await?;
+    insert_rows(&site_b, 1).await?;
+    until_rows(&site_a, "notes", 101).await?;
+    site_a.finish();
+    site_b.finish();
+    Ok(())
+}

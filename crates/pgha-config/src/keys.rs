@@ -274,6 +274,16 @@ keys! {
         "Directory of init scripts, run in name order before a new cluster accepts clients: `*.sh`, `*.sql`, `*.sql.gz`, `*.sql.xz` and `*.sql.zst`";
     "initial", Given::Flag("initial"), Pairs, "KEY=VALUE", "none",
         "Initial value of a cluster-wide setting; ignored once the cluster exists";
+    "standby.source", Given::Flag("standby-source"), Hosts, "HOST:PORT,...", "none",
+        "Form a standby cluster that replicates from these addresses; once the cluster exists, use `pgha-ctl demote-cluster`";
+    "standby.user", Given::Flag("standby-user"), Text, "ROLE", "none",
+        "Replication role on `standby.source`";
+    "standby.password", Given::Variable("PGHA_STANDBY_PASSWORD"), Secret, "PASSWORD", "none",
+        "Password of `standby.user`";
+    "standby.slots", Given::Flag("standby-slots"), Switch, "BOOL", "false",
+        "Use replication slots on `standby.source`";
+    "standby.require_tls", Given::Flag("standby-require-tls"), Switch, "BOOL", "false",
+        "Connect to `standby.source` only with TLS";
     "scripts.before_stop", Given::Flag("scripts-before-stop"), Text, "FILE", "none",
         "Script to run on the primary before a switchover, while it still accepts writes; not run by `pgha-ctl stop`";
     "scripts.pre_promote", Given::Flag("scripts-pre-promote"), Text, "FILE", "none",

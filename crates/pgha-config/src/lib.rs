@@ -27,6 +27,7 @@ mod pooler;
 mod postgres;
 mod resolver;
 mod secret;
+mod standby;
 mod virtual_ip;
 mod warning;
 
@@ -39,7 +40,7 @@ use std::time::Duration;
 
 use pgha_core::free_space::Reserve;
 use pgha_core::settings::{Sizes, SyncMode, SyncSite};
-use pgha_core::{Addresses, MemberName, Settings};
+use pgha_core::{Addresses, MemberName, Settings, Source};
 use pgha_runtime::environment::host_name;
 use pgha_runtime::logging::LogConfig;
 use pgha_runtime::scripts::Scripts;
@@ -107,6 +108,8 @@ pub struct Config {
     pub notify_file: Option<PathBuf>,
     /// Settings of a new cluster, valid one by one and together.
     pub initial: Settings,
+    /// The source of a new standby cluster.
+    pub source: Option<Source>,
     /// Whether a new cluster's HBA rules match clients by their real addresses, if set explicitly.
     pub client_addresses: Option<bool>,
     /// How a new cluster's memory settings are sized, if set explicitly.

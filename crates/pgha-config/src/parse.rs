@@ -19,7 +19,7 @@ use crate::peers::PeerList;
 use crate::resolver::{GivenItems, Resolver, parse_bool, parse_path};
 use crate::{
     CLUSTER_FILE, Config, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners, paths,
-    pooler, postgres, secret, virtual_ip, warning,
+    pooler, postgres, secret, standby, virtual_ip, warning,
 };
 
 pub(crate) fn parse(
@@ -109,6 +109,7 @@ pub(crate) fn parse(
         scripts: parse_scripts(resolver)?,
         notify_file: resolver.optional_path("notify_file")?,
         initial,
+        source: standby::parse(resolver)?,
         client_addresses,
         sizes,
         sync_mode,

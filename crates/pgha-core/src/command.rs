@@ -11,7 +11,7 @@ use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
     ClusterId, Epoch, ForkId, Generation, Level, Lsn, Member, MemberName, Nonce, OperationId,
-    RaftId, Secret, Settings, SourceHistory, StartKind, SystemIdentifier, TimelineId,
+    RaftId, Secret, Settings, Source, SourceHistory, StartKind, SystemIdentifier, TimelineId,
 };
 
 pub use crate::journal::Revoke;
@@ -222,12 +222,16 @@ pub struct Create {
     /// Existing data that the cluster adopts. If set, no member runs `initdb`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<Adopted>,
+    /// Makes this a standby cluster from the start, so that no member ever accepts a write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<Source>>,
 }
 
 impl Create {
     /// The feature level that the cluster begins at.
     pub(crate) fn level(&self) -> Level {
         let least = match self.adopted {
+            _ if self.source.is_some() => Level::V0_6,
             Some(_) => Level::V0_2,
             None => Level::V0_1,
         };
@@ -239,12 +243,15 @@ impl Create {
 /// PostgreSQL data that predates the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopted {
-    /// The member that has it, and becomes the first primary.
+    /// The member that has it. It becomes the first primary, unless this is a standby cluster.
     pub node: MemberName,
     /// Its system identifier.
     pub system_identifier: SystemIdentifier,
     /// Its timeline.
     pub timeline: TimelineId,
+    /// It is a standby's data, and its primary is no member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_standby: bool,
 }
 
 /// See [`Command::Primary`].

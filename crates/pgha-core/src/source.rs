@@ -12,9 +12,10 @@ const SLOT_LENGTH_MAX: usize = 63;
 const SLOT_PREFIX: &str = "pgha_dr_";
 
 /// The source of a standby cluster. While there is one, no member of the cluster becomes primary.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Its addresses, each `host:port`. The one that accepts writes is used.
+    /// Its addresses, each `host:port`. The one that accepts writes is used. Empty if the cluster
+    /// was formed from standbys, and no source has been specified yet.
     pub addresses: Vec<String>,
     /// The role that the members log in as. It may replicate, and read the files that `pg_rewind`
     /// reads.
@@ -58,6 +59,11 @@ impl Consent {
 }
 
 impl Source {
+    /// What operators are told while there is no address.
+    pub const UNSPECIFIED: &str = "this cluster was formed from standbys, and is read-only: name \
+        their primary with `pgha-ctl demote-cluster`, or if that is gone, run `pgha-ctl \
+        promote-cluster --source-is-down`";
+
     /// A copy without the password, for display.
     pub fn redacted(&self) -> Self {
         Self {
@@ -89,7 +95,10 @@ impl Source {
 
     /// The addresses, separated by commas.
     pub fn name(&self) -> String {
-        self.addresses.join(", ")
+        match self.addresses.is_empty() {
+            true => "an unspecified source".to_owned(),
+            false => self.addresses.join(", "),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use pgha_core::Source;
 use pgha_core::command::{Adopted, Create};
 use pgha_core::{
     ClusterId, ClusterState, Command, Epoch, Generation, Level, MemberKind, Secret, Settings,
@@ -187,6 +188,11 @@ impl World {
         standby.flushed = standby.end();
         standby.was_primary = false;
         data.clean = true;
+        let is_standby = self.seed % 16 == 4 && self.all_support(Level::V0_6);
+        if is_standby {
+            data.was_primary = false;
+            self.count("began as a standby cluster");
+        }
         self.init_history(&data);
         let members = self
             .nodes
@@ -203,6 +209,7 @@ impl World {
             node: self.nodes[node].name.clone(),
             system_identifier,
             timeline: ADOPTED_TIMELINE,
+            is_standby,
         })
     }
 
@@ -251,7 +258,16 @@ impl World {
         {
             member.tags.replicate_from = Some("n2".into());
         }
+        // It has no source to follow, so the cluster is idle until it is promoted.
+        let source = adopted
+            .as_ref()
+            .filter(|it| it.is_standby)
+            .map(|it| Source {
+                system_identifier: it.system_identifier,
+                ..Source::default()
+            });
         Create {
+            source: source.map(Box::new),
             cluster: "main".to_owned(),
             cluster_id: ClusterId::from("c1"),
             generation: Generation(1),

@@ -11,7 +11,7 @@ use crate::keys::{KEYS, Key};
 const BEGIN: &str = "<!-- keys: begin -->\n";
 const END: &str = "<!-- keys: end -->\n";
 /// The first key of each section, and the heading above it.
-const SECTIONS: [(&str, &str); 14] = [
+const SECTIONS: [(&str, &str); 15] = [
     ("cluster", "Cluster membership"),
     ("secret_file", "Security"),
     ("http.listen", "HTTP port"),
@@ -21,6 +21,7 @@ const SECTIONS: [(&str, &str); 14] = [
     ("virtual_ip", "Virtual IP"),
     ("postgres.listen", "PostgreSQL"),
     ("initdb.args", "Bootstrap"),
+    ("standby.source", "Standby cluster"),
     ("scripts.before_stop", "Scripts and notifications"),
     ("disk.reserve", "Disk space"),
     ("watchdog.device", "Fencing"),

@@ -385,6 +385,7 @@ pub(super) fn adopt_source_history(
     }
     let text = match newest {
         Some(_) => format!("this cluster is a standby of {}", source.name()),
+        None if source.addresses.is_empty() => Source::UNSPECIFIED.to_owned(),
         None => format!(
             "this cluster is a standby of {}, which no member can reach",
             source.name()

@@ -49,6 +49,10 @@ pub struct Hello {
     pub generation: Generation,
     /// The data that it has.
     pub data: Option<ExistingData>,
+    /// It never has data.
+    pub is_witness: bool,
+    /// Its configuration names the source of a standby cluster.
+    pub has_source: bool,
     /// The feature level that its binary supports.
     pub knows: Level,
     /// On the deciding member: the initial setting that needs the highest feature level.

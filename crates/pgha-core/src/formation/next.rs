@@ -179,8 +179,9 @@ fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> FormationSt
     }
 }
 
-/// Chooses the data of the most advanced former primary. `None` if no member has data, so the
-/// cluster runs `initdb`. An error explains what must be done first.
+/// Chooses the data of the most advanced former primary, or of a standby for a standby cluster.
+/// `None` if no member has data, so the cluster runs `initdb` or clones its source. An error
+/// explains what must be done first.
 pub(super) fn choose_initial_data(
     me: &Hello,
     answers: &[&Hello],
@@ -191,8 +192,19 @@ pub(super) fn choose_initial_data(
         .iter()
         .filter_map(|member| Some((*member, member.data?)));
     let mut with_data: Vec<(&Hello, ExistingData)> = with_data.collect();
+    let with_source = members.iter().find(|member| member.has_source);
     let Some((one, found)) = with_data.first().copied() else {
-        return Ok(None);
+        // Any member may write the first entry, and only its own configuration can name the source.
+        return match with_source.zip(members.iter().find(|member| !member.has_source)) {
+            Some((with, without)) => Err((
+                Reason::PeerListsDiffer,
+                format!(
+                    "standby.source is set on {}, but not on {}: set it on all members or on none",
+                    with.name, without.name
+                ),
+            )),
+            None => Ok(None),
+        };
     };
     let differs =
         |other: &&(&Hello, ExistingData)| other.1.system_identifier != found.system_identifier;
@@ -215,19 +227,42 @@ pub(super) fn choose_initial_data(
     let reach = |found: &ExistingData| Reverse((found.timeline, found.end, found.is_primary));
     with_data.sort_by_key(|(_, found)| reach(found));
     let (best, found) = with_data[0];
-    if !found.is_primary {
+    let former_primary = with_data.iter().find(|(_, found)| found.is_primary);
+    if let Some((with, (primary, _))) = with_source.zip(former_primary) {
         let text = format!(
-            "{} has a standby's data directory, and no member is a former primary with all of \
-             that data: add the former primary to the peer list, or manually promote and then \
-             stop PostgreSQL on {}",
-            best.name, best.name
+            "standby.source is set on {}, but {} has a primary's data directory: remove \
+             standby.source (in a Patroni file, standby_cluster), or move that data away",
+            with.name, primary.name
         );
         return Err((Reason::NoCandidate, text));
+    }
+    // A data member without data may be the primary's host, with a wrong postgres.data_dir.
+    let is_complete = members.iter().all(|it| it.is_witness || it.data.is_some());
+    let is_standby = with_source.is_some() || former_primary.is_none() && is_complete;
+    if !found.is_primary && !is_standby {
+        let text = format!(
+            "{} has a standby's data directory, and no member is a former primary with all of \
+             that data: give the former primary's member its postgres.data_dir, or set \
+             standby.source to form a standby cluster",
+            best.name
+        );
+        return Err((Reason::NoCandidate, text));
+    }
+    if let Some(old) = members
+        .iter()
+        .find(|it| is_standby && it.knows < Level::V0_6)
+    {
+        let text = format!(
+            "pgha on {} is too old to form a standby cluster: install this version there",
+            old.name
+        );
+        return Err((Reason::VersionTooOld, text));
     }
     Ok(Some(Adopted {
         node: best.name.clone(),
         system_identifier: found.system_identifier,
         timeline: found.timeline,
+        is_standby,
     }))
 }
 

@@ -16,6 +16,8 @@ fn hello(name: &str, storage_state: StorageState) -> Hello {
         generation: Generation(1),
         data: None,
         knows: Level::KNOWN,
+        is_witness: false,
+        has_source: false,
         newest_setting: None,
     }
 }
@@ -294,6 +296,45 @@ fn the_cluster_begins_with_the_data_of_the_most_advanced_former_primary() {
 }
 
 #[test]
+fn standbys_form_a_standby_cluster_unless_their_primary_may_be_a_member() {
+    let standby = |name, end| with_data(name, 7, (1, end), false);
+    let empty = hello("c", StorageState::Nothing);
+    let changed = |is_witness, has_source| Hello {
+        is_witness,
+        has_source,
+        ..empty.clone()
+    };
+    let step = |third| step_after([standby("a", 50), standby("b", 60), third]);
+    for third in [standby("c", 40), changed(true, false), changed(false, true)] {
+        let FormationStep::Form {
+            adopted: Some(data),
+            ..
+        } = step(third)
+        else {
+            panic!("does not form");
+        };
+        assert_eq!((data.node.as_str(), data.is_standby), ("b", true));
+    }
+    let primary = Hello {
+        has_source: true,
+        ..with_data("c", 7, (1, 70), true)
+    };
+    let old = Hello {
+        knows: Level::V0_5,
+        ..standby("c", 40)
+    };
+    for third in [empty.clone(), primary, old] {
+        assert!(matches!(step(third), FormationStep::Wait(..)));
+    }
+    let others = ["a", "b"].map(|name| hello(name, StorageState::Nothing));
+    let [a, b] = others;
+    assert!(matches!(
+        step_after([a, b, changed(false, true)]),
+        FormationStep::Wait(..)
+    ));
+}
+
+#[test]
 fn data_that_is_in_doubt_forms_no_cluster() {
     let empty = |name| hello(name, StorageState::Nothing);
     let refused = |hellos, reason: Reason, words: &[&str]| {
@@ -320,7 +361,7 @@ fn data_that_is_in_doubt_forms_no_cluster() {
             empty("c"),
         ],
         Reason::NoCandidate,
-        &["b has a standby's data directory", "manually promote"],
+        &["b has a standby's data directory", "postgres.data_dir"],
     );
     // Release 0.1.0 makes data where it finds none.
     let old = Hello {

@@ -14,7 +14,7 @@ impl ClusterState {
     /// clock and no random value. `index` is the Raft index of the command's entry.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         match command {
-            Command::Create(create) => self.create(create),
+            Command::Create(create) => self.create(index, create),
             Command::Bootstrap { expected, node } => self.bootstrap(*expected, node),
             Command::Revoke(revoke) => self.revoke(index, revoke),
             Command::Primary(primary) => self.name_primary(index, primary),
@@ -88,7 +88,7 @@ impl ClusterState {
         }
     }
 
-    fn create(&mut self, create: &Create) -> Applied {
+    fn create(&mut self, index: u64, create: &Create) -> Applied {
         if self.is_created() {
             return Err(Refusal::Exists);
         }
@@ -100,7 +100,9 @@ impl ClusterState {
         self.replication_secret = create.replication_secret.clone();
         // Formation has checked that every member's binary supports this level.
         self.level = self.level.max(create.level());
-        if let Some(adopted) = &create.adopted {
+        if let Some(source) = &create.source {
+            self.form_as_standby(index, source, create.adopted.as_ref());
+        } else if let Some(adopted) = &create.adopted {
             self.epoch = self.epoch.next();
             self.phase = Phase::Bootstrap {
                 node: adopted.node.clone(),

@@ -2,10 +2,11 @@
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Handover, Phase, Revoked};
-use crate::command::Command;
+use crate::command::{Adopted, Command};
 use crate::journal::{Cause, JournalEntry};
+use crate::lineage::Lineage;
 use crate::operation::Operation;
-use crate::{Consent, Level, Source, SourceHistory};
+use crate::{Consent, Level, Source, SourceHistory, TimelineId};
 
 /// How long a demoted primary may take to checkpoint and stop. After that it stops without the
 /// checkpoint.
@@ -36,6 +37,25 @@ impl ClusterState {
             });
         }
         (self.level >= Level::V0_5).then_some(consent)
+    }
+
+    /// Begins in the state of a demoted cluster. No divergence is known yet, so none is agreed to.
+    pub(super) fn form_as_standby(&mut self, index: u64, source: &Source, data: Option<&Adopted>) {
+        self.epoch = self.epoch.next();
+        self.system_identifier = Some(source.system_identifier);
+        self.lineage = Lineage::new(data.map_or(TimelineId(1), |it| it.timeline));
+        self.source = Some(Source {
+            index,
+            consent: Some(Consent::default()),
+            ..source.clone()
+        });
+        self.phase = Phase::Revoked(Revoked {
+            index,
+            cause: Cause::ClusterDemoted,
+            previous: None,
+            target: None,
+            reported_flush: None,
+        });
     }
 
     /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the

@@ -52,8 +52,8 @@ impl Formation {
         kept.map_err(failed)
     }
 
-    /// Why the local data cannot follow the first primary, or `None` if it is part of that
-    /// primary's history.
+    /// Why the local data cannot follow the cluster's initial data, or `None` if it is part of that
+    /// history.
     async fn find_divergence(
         &self,
         found: &ExistingData,

@@ -119,6 +119,8 @@ impl Formation {
             storage_state: self.storage_state(false),
             generation: self.generation(),
             data: self.existing.found,
+            is_witness: self.config.witness,
+            has_source: self.config.source.is_some(),
             knows: Level::KNOWN,
             newest_setting: self.config.initial.highest_level_key(),
         }
@@ -163,7 +165,8 @@ impl Formation {
             raft_id: binding.as_ref().map_or(0, |b| b.raft_id.0),
             quorum_confirmed: confirmed,
             data_directory: Some(self.existing.to_wire()),
-            witness: self.config.witness,
+            witness: me.is_witness,
+            has_source: me.has_source,
             addresses: Some((&self.config.addresses()).into()),
             knows: Level::KNOWN.0,
             tags: self.config.tags.clone(),

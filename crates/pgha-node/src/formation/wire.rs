@@ -42,6 +42,8 @@ pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
             end: Lsn(data.lsn),
             is_primary: data.is_primary,
         }),
+        is_witness: reply.witness,
+        has_source: reply.has_source,
         knows: Level::from_wire(reply.knows),
         newest_setting: None,
     }
@@ -57,6 +59,7 @@ pub(super) fn wire_adopted(
         node: adopted.node.0.clone(),
         system_identifier: adopted.system_identifier.0,
         timeline: adopted.timeline.0,
+        is_standby: adopted.is_standby,
         parameters: data.map(|data| data.parameters.clone()).unwrap_or_default(),
     }
 }
@@ -66,6 +69,7 @@ pub(super) fn adopted(wire: &v1::AdoptedData) -> Adopted {
         node: MemberName(wire.node.clone()),
         system_identifier: SystemIdentifier(wire.system_identifier),
         timeline: TimelineId(wire.timeline),
+        is_standby: wire.is_standby,
     }
 }
 

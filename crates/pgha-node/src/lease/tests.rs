@@ -295,6 +295,7 @@ fn first_epoch(single: &SingleMember) -> Vec<Command> {
         settings: Settings::default(),
         replication_secret: Secret::new("secret".to_owned()),
         adopted: None,
+        source: None,
     };
     let bootstrap = Command::Bootstrap {
         expected: Epoch::NONE,

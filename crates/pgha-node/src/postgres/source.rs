@@ -141,8 +141,7 @@ async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSo
             Err(error) => failed = Some(anyhow::Error::new(error).context(address.clone())),
         }
     }
-    found
-        .ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no source address is configured")))
+    found.ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!(Source::UNSPECIFIED)))
 }
 
 fn to_status(address: &str, answer: SourceProbe, slot: Option<&str>) -> ObservedSource {

@@ -32,6 +32,7 @@ pub(super) fn create(cluster: &Cluster) -> Command {
         settings: Settings::default(),
         replication_secret: Secret::new("secret".to_owned()),
         adopted: None,
+        source: None,
     })
 }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::command::Create;
+use pgha_config::Config;
+use pgha_core::command::{Adopted, Create};
 use pgha_core::settings::{KEYS, Sizes, SyncMode, SyncSite};
-use pgha_core::{Command, Level, Secret, Settings};
+use pgha_core::{Command, Level, Reason, Secret, Settings, Source};
 use pgha_data::config::memory_tuning::Memory;
 use pgha_data::existing::RESTORED_PREFIX;
 use pgha_node::context::Context;
@@ -15,11 +16,13 @@ use pgha_node::formation::MemberStartup;
 use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
+use pgha_node::postgres::probe_source_addresses;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 use pgha_runtime::environment::CONTAINER;
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 const CREATE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const SOURCE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// This member's part in the Raft group.
 pub(super) struct RaftGroup {
@@ -86,6 +89,34 @@ fn default_sizes() -> Sizes {
     }
 }
 
+/// The source, if the cluster forms as a standby cluster. Existing data decides the system
+/// identifier, so that a wrong address cannot replace it.
+async fn initial_source(config: &Config, data: Option<&Adopted>) -> Result<Option<Source>, String> {
+    let (source, system_identifier) = match (config.source.clone(), data) {
+        (source, Some(data)) if data.is_standby => {
+            let unspecified = || Source {
+                user: config.postgres.replication_user.clone(),
+                ..Source::default()
+            };
+            (source.unwrap_or_else(unspecified), data.system_identifier)
+        }
+        (Some(source), None) => {
+            let mut why = String::new();
+            let mut answers = probe_source_addresses(&source).await.into_iter();
+            let found = answers.find_map(|(address, answer)| {
+                let answer = answer.map_err(|error| why = format!("{address}: {error}"));
+                answer.ok()
+            });
+            (source, found.ok_or(why)?.history.system_identifier)
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(Source {
+        system_identifier,
+        ..source
+    }))
+}
+
 /// Writes the cluster's first entry while this member is the Raft leader. Returns once the entry is
 /// there.
 pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
@@ -124,6 +155,15 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
                     settings.sync_site = config.sync_site.unwrap_or(SyncSite::Auto);
                 }
             }
+            let source = match initial_source(config, agreed.adopted.as_ref()).await {
+                Ok(source) => source.map(Box::new),
+                Err(why) => {
+                    tracing::warn!(why, "cannot form the standby cluster yet");
+                    (context.node.waiting).send_replace((Reason::SourceUnavailable, why));
+                    tokio::time::sleep(SOURCE_RETRY_INTERVAL).await;
+                    continue;
+                }
+            };
             let create = Create {
                 cluster: binding.cluster,
                 cluster_id: binding.cluster_id,
@@ -132,6 +172,7 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
                 settings,
                 replication_secret: Secret::new(format!("{:032x}", rand::random::<u128>())),
                 adopted: agreed.adopted,
+                source,
             };
             if let Err(error) = raft.propose(Command::Create(create), CREATE_TIMEOUT).await {
                 tracing::debug!(%error, "could not write the cluster's first Raft entry");

@@ -14,6 +14,7 @@ fn scene() -> Scene {
         unreachable!("the first entry")
     };
     created.adopted = Some(Adopted {
+        is_standby: false,
         node: name(2),
         system_identifier: IDENTIFIER,
         timeline: TimelineId(3),
@@ -136,4 +137,26 @@ fn a_member_that_may_not_fail_over_bootstraps_only_if_none_may() {
     assert_eq!(chosen(&[]), Some(name(1)));
     assert_eq!(chosen(&[1, 2]), Some(name(3)));
     assert_eq!(chosen(&[1, 2, 3]), Some(name(1)));
+}
+
+#[test]
+fn a_cluster_that_forms_as_a_standby_names_no_primary() {
+    let mut scene = Scene::new();
+    scene.state = ClusterState::default();
+    let Command::Create(mut created) = create() else {
+        unreachable!("the first entry")
+    };
+    created.source = Some(Box::new(crate::Source {
+        system_identifier: IDENTIFIER,
+        ..crate::Source::default()
+    }));
+    scene.apply(Command::Create(created));
+    assert_eq!(scene.state.level, Level::V0_6);
+    (scene.local.data, scene.local.tree) = (Data::Missing, Tree::Empty);
+    scene.receive(report_of(2));
+    scene.receive(report_of(3));
+    let decision = scene.decide();
+    assert_eq!(decision.actions, [], "neither initdb nor an election");
+    let (_, why) = decision.why.cluster.expect("a reason");
+    assert!(why.contains("demote-cluster"), "{why}");
 }

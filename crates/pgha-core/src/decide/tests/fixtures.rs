@@ -106,6 +106,7 @@ pub(super) fn create() -> Command {
         settings: Settings::default(),
         replication_secret: Secret::default(),
         adopted: None,
+        source: None,
     })
 }
 

@@ -89,7 +89,9 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             members: BTreeMap::from([(text.into(), member(number, text, yes))]),
             settings: settings(number, text, yes),
             replication_secret: Secret::new(text.into()),
+            source: None,
             adopted: yes.then(|| Adopted {
+                is_standby: false,
                 node: text.into(),
                 system_identifier: SystemIdentifier(number),
                 timeline: TimelineId(number as u32),
