@@ -162,6 +162,9 @@ fn translate_callbacks_and_binaries(file: &mut Translator) {
         let key = format!("postgresql.authentication.{role}.sslmode");
         let mode = file.text(&key);
         if mode.is_some_and(|mode| mode == "require" || mode.starts_with("verify")) {
+            if file.key_value("standby.source").is_some() {
+                file.set_key("standby.require_tls", "true");
+            }
             let hint = "configure a cluster secret to encrypt traffic between members; see docs/security.md";
             file.report_unsupported(&key, hint, Severity::CriticalUnless(CLUSTER_AUTH_KEYS));
         }

@@ -27,7 +27,9 @@ pub(super) fn translate(file: &mut Translator) {
     translate_synchronous(file);
     translate_slots(file);
     translate_timeouts(file);
-    refuse_unsupported_topology(file);
+    if file.take("citus").is_some() {
+        file.refuse("citus", "pgha does not register worker nodes with Citus");
+    }
 }
 
 fn translate_synchronous(file: &mut Translator) {
@@ -61,7 +63,7 @@ fn translate_slots(file: &mut Translator) {
     };
     for (name, mut slot) in slots {
         let mut text = |key: &str| take(&mut slot, key).and_then(Node::typed);
-        // This slot applies only to a standby cluster.
+        // A standby cluster keeps no declared slots until it is promoted.
         if text("cluster_type").as_deref() == Some("standby") {
             continue;
         }
@@ -123,27 +125,5 @@ fn translate_ttl(file: &mut Translator) {
         );
     } else if seconds.is_some() {
         file.mark_irrelevant(KEY);
-    }
-}
-
-/// Rejects standby cluster and Citus configurations.
-fn refuse_unsupported_topology(file: &mut Translator) {
-    const SOURCE: &str = "bootstrap.dcs.standby_cluster";
-    let given = file.take(SOURCE);
-    let is_set = |node: &Node| match node {
-        Node::Text(text) => !text.is_empty(),
-        node => *node != Node::Null,
-    };
-    if let Some(Node::Map(entries)) = given
-        && entries.iter().any(|(_, value)| is_set(value))
-    {
-        file.refuse(
-            SOURCE,
-            "ignoring it would make this an independent cluster; remove it, then run `pgha-ctl \
-             demote-cluster --source HOST:PORT` to make this a standby cluster",
-        );
-    }
-    if file.take("citus").is_some() {
-        file.refuse("citus", "pgha does not register worker nodes with Citus");
     }
 }

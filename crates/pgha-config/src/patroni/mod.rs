@@ -13,6 +13,7 @@ mod node;
 mod own_keys;
 mod parameters;
 mod rules;
+mod standby;
 mod tags;
 mod translator;
 
@@ -175,6 +176,7 @@ fn translate_with(entries: Vec<(String, Node)>, overrides: Overrides<'_>) -> Con
     node::translate(&mut file);
     rules::translate(&mut file);
     cluster::translate(&mut file);
+    standby::translate(&mut file);
     tags::translate(&mut file);
     parameters::translate(&mut file);
     bootstrap::translate(&mut file);
