@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX};
 use pgha_core::{Secret, Settings};
 use pgha_data::config::{
-    ClientAuth, HbaAddress, HbaAddressError, HbaError, UserParameters, check_shared_hba,
-    check_shared_ident, lint_hba,
+    ClientAuth, HbaAddress, HbaAddressError, HbaError, RESTORE_COMMAND, UserParameters,
+    check_shared_hba, check_shared_ident, lint_hba,
 };
 use pgha_data::existing::{access_lines, ident_to_password};
 use pgha_input::{check_visible, pair};
@@ -41,6 +41,8 @@ pub struct PostgresConfig {
     pub server_hba: Vec<String>,
     /// Member-specific parameters, which override the cluster's.
     pub parameters: UserParameters,
+    /// Fetches WAL from the user's own archive. The member's PostgreSQL never gets it (P4).
+    pub restore_command: Option<String>,
     pub client_auth: ClientAuth,
     /// Whether every local user is trusted on the Unix socket.
     pub local_trust: bool,
@@ -63,6 +65,7 @@ pub(crate) fn parse(
         return Err(resolver.refusal("postgres.replication_user", what));
     }
     let server_hba = parse_hba_lines(resolver, SERVER_HBA_KEY)?;
+    let (parameters, restore_command) = parse_parameters(resolver)?;
     Ok(PostgresConfig {
         listen,
         direct,
@@ -77,7 +80,8 @@ pub(crate) fn parse(
             .iter()
             .map(|line| ident_to_password(line))
             .collect(),
-        parameters: parse_parameters(resolver)?,
+        parameters,
+        restore_command,
         client_auth: resolver.required("postgres.client_auth", str::parse)?,
         local_trust: resolver.required("postgres.local_trust", parse_bool)?,
         initdb: parse_initdb(resolver)?,
@@ -142,7 +146,10 @@ fn parse_bin_dir(resolver: &mut Resolver) -> Result<Option<PathBuf>, ConfigError
 
 pub(crate) const PARAMETERS: &str = "postgres.parameters";
 
-pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters, ConfigError> {
+/// Returns the parameters for PostgreSQL, and `restore_command`.
+fn parse_parameters(
+    resolver: &mut Resolver,
+) -> Result<(UserParameters, Option<String>), ConfigError> {
     let mut given = BTreeMap::new();
     for item in resolver.items(PARAMETERS) {
         let refused = |accepted: &str| resolver.refusal_of(PARAMETERS, item, accepted);
@@ -157,6 +164,9 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
             return Err(refused("parameter is specified more than once"));
         }
     }
+    let restore_command = given
+        .remove(RESTORE_COMMAND)
+        .filter(|it| !it.trim().is_empty());
     // A standalone member has no peers whose values could differ.
     let is_alone = ["peers", "join", "discover", "advertise"]
         .iter()
@@ -170,9 +180,14 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
         resolver.refusal_of(PARAMETERS, item, error.why.to_string())
     })?;
     let pair = |(name, value)| format!("{name}={value}");
-    let shown: Vec<String> = parameters.redacted().into_iter().map(pair).collect();
+    let mut shown: Vec<String> = parameters.redacted().into_iter().map(pair).collect();
+    shown.extend(
+        restore_command
+            .as_ref()
+            .map(|_| format!("{RESTORE_COMMAND}=<redacted>")),
+    );
     resolver.record(PARAMETERS, shown.join(";"));
-    Ok(parameters)
+    Ok((parameters, restore_command))
 }
 
 /// `NAMEDATALEN` - 1 (manual, 4.1.1 "Identifiers and Key Words").

@@ -14,31 +14,48 @@ use pgha_data::existing::stored_slots;
 use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
 
+use super::own_archive;
 use super::wal::{self, ReplayTarget};
 use crate::Backups;
 use crate::recovery::{Purpose, Recovery};
 use crate::tasks::off_worker;
 
-/// Returns the hook that replays missing WAL from the repository.
-pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
-    let (node, backups) = (Arc::clone(node), Arc::clone(backups));
+/// Returns the hook that replays missing WAL from the repository, or else with the user's
+/// `restore_command`.
+pub fn catch_up(node: &Arc<Node>, backups: Option<&Arc<Backups>>) -> CatchUp {
+    let (node, backups) = (Arc::clone(node), backups.cloned());
     Arc::new(move |job| {
-        let (node, backups) = (Arc::clone(&node), Arc::clone(&backups));
-        Box::pin(off_worker(async move { run(&node, &backups, job).await }))
+        // A standby cluster's repository has none of the source's WAL.
+        let backups = backups.clone().filter(|_| job.state.source.is_none());
+        let node = Arc::clone(&node);
+        Box::pin(off_worker(async move {
+            if let Some(backups) = backups {
+                from_repository(&node, &backups, job).await?;
+            } else if let Some(command) = own_archive::restore_command(job.worker.server()) {
+                prepare(&job.worker.server().layout.data_dir)?;
+                own_archive::replay(job, &command).await?;
+            } else {
+                return Ok(false);
+            }
+            Ok(true)
+        }))
     })
 }
 
-async fn run(node: &Node, backups: &Backups, job: &JobContext) -> Result<(), String> {
+fn prepare(data_dir: &Path) -> Result<(), String> {
+    // Without it PostgreSQL would start as a primary.
+    pgha_data::prepare_standby(data_dir).map_err(|error| error.to_string())?;
+    drop_logical_slots(data_dir).map_err(|error| format!("could not drop a logical slot: {error}"))
+}
+
+async fn from_repository(node: &Node, backups: &Backups, job: &JobContext) -> Result<(), String> {
     tracing::info!(
         "this replica is only missing WAL: trying the backup repository before re-cloning"
     );
     let target = wal::unless_cancelled(job, ReplayTarget::find(node, backups)).await?;
     let server = job.worker.server();
     let data_dir = server.layout.data_dir.clone();
-    // Without it PostgreSQL would start as a primary.
-    pgha_data::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
-    drop_logical_slots(&data_dir)
-        .map_err(|error| format!("could not drop a logical slot: {error}"))?;
+    prepare(&data_dir)?;
     wal::replay(
         node,
         job,
@@ -59,7 +76,7 @@ fn drop_logical_slots(data_dir: &Path) -> io::Result<()> {
         if slot.is_logical && path.exists() {
             tracing::info!(
                 slot = slot.name,
-                "dropping this replica's logical slot to replay WAL from the repository"
+                "dropping this replica's logical slot to replay archived WAL"
             );
             // PostgreSQL deletes such a directory at its start.
             fs::rename(&path, path.with_extension("dropped.tmp"))?;

@@ -3,6 +3,7 @@
 
 mod catch_up;
 mod files;
+mod own_archive;
 mod wal;
 
 use std::collections::BTreeMap;

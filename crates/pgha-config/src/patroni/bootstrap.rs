@@ -107,7 +107,6 @@ fn replica_methods(file: &mut Translator) {
     if let Some(Node::Map(settings)) = file.take("postgresql.recovery_conf") {
         for (name, _) in settings {
             let hint = match name.as_str() {
-                "restore_command" => "use backup.repository to provide archived WAL to replicas",
                 "recovery_target_timeline" | "standby_mode" => continue,
                 _ => "pgha manages the recovery settings of replicas",
             };

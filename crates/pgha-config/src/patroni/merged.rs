@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use pgha_input::yaml::{self, Node};
 use pgha_input::{CONFIG_BYTES_MAX, read_text};
 
-use super::translator::{ROLES, first_section, take};
+use super::translator::{ROLES, put, take};
 use crate::resolver::parse_path;
 
 /// Patroni's copy of its dynamic configuration in the data directory. `bootstrap.dcs` holds only
@@ -100,26 +100,6 @@ fn key_of(variable: &str) -> Option<String> {
         _ if is_login => format!("{section}.authentication.{key}"),
         _ => format!("{section}.{key}"),
     })
-}
-
-/// Sets the value at a dotted key.
-fn put(node: &mut Node, key: &str, value: Node) {
-    if !matches!(node, Node::Map(_)) {
-        *node = Node::Map(Vec::new());
-    }
-    let Node::Map(entries) = node else {
-        return;
-    };
-    let (name, rest) = first_section(key);
-    let at = entries.iter().position(|(known, _)| known == name);
-    let at = at.unwrap_or_else(|| {
-        entries.push((name.to_owned(), Node::Null));
-        entries.len() - 1
-    });
-    match rest {
-        Some(rest) => put(&mut entries[at].1, rest, value),
-        None => entries[at].1 = value,
-    }
 }
 
 /// Merges two mappings. `own` wins if both have an entry.

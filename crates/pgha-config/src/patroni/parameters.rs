@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX};
-use pgha_data::config::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters};
+use pgha_data::config::{
+    ParameterError, ParameterRefusal, ParameterTrust, RESTORE_COMMAND, UserParameters,
+};
 use pgha_data::existing::read_conf;
 use pgha_input::yaml::Node;
 
@@ -61,7 +63,12 @@ pub(super) fn translate(file: &mut Translator) {
             .is_some_and(|value: &String| !value.trim().is_empty())
     };
     let archives = is_set("archive_command") || is_set("archive_library");
-    let mut own = Vec::new();
+    let configured = parameters.remove(RESTORE_COMMAND);
+    let restore_command = file
+        .text("postgresql.recovery_conf.restore_command")
+        .or(configured);
+    let mut own =
+        Vec::from_iter(restore_command.map(|it| pgha_input::pair::format(RESTORE_COMMAND, &it)));
     for error in remove_rejected(&mut parameters) {
         let key = format!("{KEY}.{}", error.name);
         // Parameters that run commands or load code stay local to each member, as does

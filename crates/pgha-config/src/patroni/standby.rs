@@ -8,15 +8,18 @@ const SECTION: &str = "bootstrap.dcs.standby_cluster";
 const DEFAULT_PORT: &str = "5432";
 
 pub(super) fn translate(file: &mut Translator) {
-    let key = |name| format!("{SECTION}.{name}");
+    let key = |name: &str| format!("{SECTION}.{name}");
     let (hosts, ports) = (file.text(&key("host")), file.number(&key("port")));
     let slot = file.text(&key("primary_slot_name"));
     let restore_command = file.text(&key("restore_command"));
     if let Some(Node::Map(others)) = file.take(SECTION) {
-        for (name, _) in others.iter().filter(|(_, value)| *value != Node::Null) {
+        for (name, _) in others.into_iter().filter(|(_, value)| *value != Node::Null) {
             let hint = "pgha clones and configures the members of a standby cluster itself";
-            file.warn_unsupported(&key(name), hint);
+            file.warn_unsupported(&key(&name), hint);
         }
+    }
+    if let Some(command) = &restore_command {
+        file.put("postgresql.recovery_conf.restore_command", command);
     }
     let Some(hosts) = hosts else {
         if restore_command.is_some() || ports.is_some() {

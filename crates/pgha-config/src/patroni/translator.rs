@@ -121,6 +121,11 @@ impl Translator {
         take(&mut self.file, key)
     }
 
+    /// Replaces a value that is translated later.
+    pub(super) fn put(&mut self, key: &str, text: &str) {
+        put(&mut self.file, key, Node::Text(text.to_owned()));
+    }
+
     /// Takes and converts a value. One of the wrong form is refused rather than dropped.
     pub(super) fn take_as<T>(
         &mut self,
@@ -297,6 +302,26 @@ pub(super) fn take(node: &mut Node, key: &str) -> Option<Node> {
     match rest {
         Some(rest) => take(&mut entries[at].1, rest),
         None => Some(entries.remove(at).1).filter(|node| *node != Node::Null),
+    }
+}
+
+/// Sets the value at a dotted key.
+pub(super) fn put(node: &mut Node, key: &str, value: Node) {
+    if !matches!(node, Node::Map(_)) {
+        *node = Node::Map(Vec::new());
+    }
+    let Node::Map(entries) = node else {
+        return;
+    };
+    let (name, rest) = first_section(key);
+    let at = entries.iter().position(|(known, _)| known == name);
+    let at = at.unwrap_or_else(|| {
+        entries.push((name.to_owned(), Node::Null));
+        entries.len() - 1
+    });
+    match rest {
+        Some(rest) => put(&mut entries[at].1, rest, value),
+        None => entries[at].1 = value,
     }
 }
 

@@ -41,7 +41,10 @@ const OWNED: [(&str, &str); 28] = [
         "promote a replica with `pgha-ctl switchover` instead",
     ),
     ("restart_after_crash", "set on_primary_crash instead"),
-    ("restore_command", LEAVE_OUT),
+    (
+        "restore_command",
+        "set it under postgres.parameters in each member's configuration instead",
+    ),
     ("synchronous_standby_names", LEAVE_OUT),
     (
         "unix_socket_directories",

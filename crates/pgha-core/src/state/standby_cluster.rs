@@ -138,6 +138,12 @@ impl ClusterState {
         Ok(())
     }
 
+    /// The timeline that replicas follow: the primary's, or the source's.
+    pub fn followed_timeline(&self) -> Option<TimelineId> {
+        let of_source = self.source.as_ref().map(|_| self.lineage.head);
+        self.primary().map(|it| it.timeline).or(of_source)
+    }
+
     /// Whether the cluster has already adopted this history of its source.
     pub fn has_history_of(&self, history: &SourceHistory) -> bool {
         self.system_identifier == Some(history.system_identifier)

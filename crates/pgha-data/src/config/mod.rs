@@ -48,3 +48,6 @@ pub use rejected_lines::{
     RejectedConfigError, config_errors, disable_rejected_lines, disabled_lines, fingerprint,
 };
 pub use trial::{CheckError, Trial, check_parameters, has_archiver_in_files, try_start};
+
+/// The parameter that fetches archived WAL. pgha uses it only to catch up a stopped replica.
+pub const RESTORE_COMMAND: &str = "restore_command";

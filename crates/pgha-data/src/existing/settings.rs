@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use super::{ConfEntry, StoredSlot};
 use crate::config::{
-    ParameterTrust, QuoteError, SettingOwnership, UserParameters, quote_setting, setting_ownership,
+    ParameterTrust, QuoteError, RESTORE_COMMAND, SettingOwnership, UserParameters, quote_setting,
+    setting_ownership,
 };
 
 /// Settings that pgha enforces, with their values. The operator is warned if the server had
 /// different ones.
-const REPORTED_OVERRIDES: [(&str, &str); 7] = [
+const REPORTED_OVERRIDES: [(&str, &str); 6] = [
     ("archive_cleanup_command", ""),
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("hot_standby", "on"),
     ("recovery_min_apply_delay", "0"),
-    ("restore_command", ""),
     ("synchronous_standby_names", ""),
 ];
 /// `ALTER SYSTEM` writes to this file, which stays as it is.
@@ -63,6 +63,10 @@ impl AdoptedSettings {
                 .is_some_and(|file| file.ends_with(AUTO_CONF));
             match setting_ownership(name) {
                 _ if name.starts_with("include") => {}
+                // pgha's include overrides it, and pgha reads it from here.
+                _ if name == RESTORE_COMMAND => {
+                    adopted.local.insert(name.to_owned(), given.value.clone());
+                }
                 SettingOwnership::Unmanaged if stays => {}
                 SettingOwnership::Unmanaged => {
                     drop(adopted.local.insert(name.to_owned(), given.value.clone()));

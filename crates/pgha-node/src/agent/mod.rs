@@ -167,8 +167,8 @@ struct InFlight {
 impl Agent {
     /// Sets the preferred sources for new data, and for WAL that no member has any more, to take
     /// load off the primary.
-    pub fn set_restore_sources(&mut self, clone: RepositoryClone, catch_up: CatchUp) {
-        self.repository_clone = Some(clone);
+    pub fn set_restore_sources(&mut self, clone: Option<RepositoryClone>, catch_up: CatchUp) {
+        self.repository_clone = clone;
         self.catch_up = Some(catch_up);
     }
 

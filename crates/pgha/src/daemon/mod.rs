@@ -193,13 +193,11 @@ async fn run_member(
     );
     let running = claimed.leftovers.wait().await?;
     let mut agent = build_agent(context, raft, own_store, lease, running, shutdown.clone())?;
-    if let Some(backups) = &features.backups {
-        let catch_up = pgha_backup::catch_up(&context.node, backups);
-        agent.set_restore_sources(
-            pgha_backup::repository_cloner(&context.node, backups),
-            catch_up,
-        );
-    }
+    let backups = features.backups.as_ref();
+    agent.set_restore_sources(
+        backups.map(|backups| pgha_backup::repository_cloner(node, backups)),
+        pgha_backup::catch_up(node, backups),
+    );
     context.node.set_agent(agent.events());
     let routing = features::start(context, &features, &pooler_fence)?;
     secret::watch(context);

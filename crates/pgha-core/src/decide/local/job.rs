@@ -174,12 +174,13 @@ impl Local {
         let is_untouched =
             self.rewound.is_none() && matches!(&self.data, Data::Cluster(data) if is_own(data));
         let position = self.settled.as_ref().filter(|_| self.unreplayed.is_none());
-        let is_on_history = position
-            .zip(state.primary())
-            .is_some_and(|(position, record)| {
-                state.lineage.check(position, record.timeline) == Verdict::OnHistory
-                    && !state.is_timeline_taken(position.timeline)
-            });
+        let is_on_history =
+            position
+                .zip(state.followed_timeline())
+                .is_some_and(|(position, timeline)| {
+                    state.lineage.check(position, timeline) == Verdict::OnHistory
+                        && !state.is_timeline_taken(position.timeline)
+                });
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
     }
 

@@ -40,8 +40,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
-/// PostgreSQL has exited.
-pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<(), String>> + Send + Sync>;
+/// PostgreSQL has exited. Returns false if there is no archive.
+pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<bool, String>> + Send + Sync>;
 
 /// Clones from the backup repository. Returns false if a base backup should be taken instead.
 pub type RepositoryClone =

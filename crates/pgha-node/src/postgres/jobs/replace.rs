@@ -27,7 +27,8 @@ pub(super) async fn clone(
 ) -> anyhow::Result<JobDone> {
     if let Some(catch_up) = &context.catch_up {
         match catch_up(context).await {
-            Ok(()) => {
+            Ok(false) => {}
+            Ok(true) => {
                 return Ok(JobDone::Replaced {
                     lost: None,
                     commits: None,
@@ -37,7 +38,7 @@ pub(super) async fn clone(
             Err(why) if context.cancel.is_cancelled() => bail!("{why}"),
             Err(why) => tracing::warn!(
                 why,
-                "could not fetch the missing WAL from the backup repository: re-cloning instead"
+                "could not fetch the missing WAL from the archive: re-cloning instead"
             ),
         }
     }
