@@ -75,7 +75,7 @@ pub enum ConfigError {
     Root,
     /// Several errors, each on a line of its own.
     #[error("the configuration has {} errors:{}", .0.len(), lines(.0))]
-    Several(Vec<ConfigError>),
+    Several(Vec<Self>),
 }
 
 fn lines(errors: &[ConfigError]) -> String {
@@ -84,7 +84,8 @@ fn lines(errors: &[ConfigError]) -> String {
 }
 
 impl ConfigError {
-    pub(crate) fn all_of(errors: Vec<Self>) -> Self {
+    /// Combines one or more errors.
+    pub fn all_of(errors: Vec<Self>) -> Self {
         <[Self; 1]>::try_from(errors).map_or_else(Self::Several, |[only]| only)
     }
 

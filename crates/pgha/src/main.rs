@@ -279,20 +279,22 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
 /// Prints what adoption will change. Without `--dry-run`, then runs the sidecar as `pgha run` does.
 fn adopt_in_place(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
     pgha_config::refuse_root(nix::unistd::geteuid())?;
-    let config = load(&args.config).or_else(|error| match args.dry_run {
-        true => load(&args.config.for_local_check()).map_err(|_| error),
-        false => Err(error),
-    })?;
-    match args.render_plan(&config) {
-        Ok(text) => print(&text),
-        Err(error) => {
-            eprintln!("pgha: {error:#}");
-            return Ok(ExitCode::FAILURE);
-        }
+    let env = ProcessEnv::current()?;
+    let load = |flags: &ConfigArgs| Config::load_leniently(flags, &env);
+    let (config, errors) = match load(&args.config) {
+        Err(error) if args.dry_run => load(&args.config.for_local_check()).map_err(|_| error)?,
+        loaded => loaded?,
+    };
+    let rendered = args.render_plan(&config, &errors);
+    match &rendered {
+        Ok((text, _)) => print(text),
+        Err(error) => eprintln!("pgha: {error:#}"),
     }
-    match args.dry_run {
-        true => Ok(ExitCode::SUCCESS),
-        false => run(&args.config),
+    match rendered {
+        _ if !errors.is_empty() => Err(ConfigError::all_of(errors)),
+        Ok(_) if !args.dry_run => run(&args.config),
+        Ok((_, true)) => Ok(ExitCode::SUCCESS),
+        Ok((_, false)) | Err(_) => Ok(ExitCode::FAILURE),
     }
 }
 

@@ -60,7 +60,9 @@ impl ExistingCluster {
         if let Some(found) = &found {
             check_superuser(server)?;
             let mut preserved = AdoptedServer::read(&server.layout.data_dir)?;
-            check_reject_rules(&preserved.access)?;
+            if let Some(why) = unpreservable_rejects(&preserved.access).first() {
+                bail!("{why}, then start pgha again");
+            }
             preserved
                 .settings
                 .protect_lagging_slots(&preserved.slots, found.end);
@@ -179,18 +181,15 @@ fn inspect_unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingDat
     }
 }
 
-/// Fails if a `reject` rule cannot be preserved, since the clients that it blocks would get in.
-fn check_reject_rules(access: &[String]) -> anyhow::Result<()> {
-    let refuses = |line: &str| line.split_whitespace().any(|field| field == "reject");
-    for (line, now) in rules_by_address(access).changed {
-        if refuses(&line) {
-            bail!(
-                "pg_hba.conf line `{line}` cannot be preserved ({now}): replace it with an \
-                 equivalent rule, then start pgha again"
-            );
-        }
-    }
-    Ok(())
+/// Describes each `reject` rule that cannot be preserved: the clients that it blocks would get in.
+pub(super) fn unpreservable_rejects(access: &[String]) -> Vec<String> {
+    let changed = rules_by_address(access).changed.into_iter();
+    changed
+        .filter(|(line, _)| line.split_whitespace().any(|field| field == "reject"))
+        .map(|(line, now)| {
+            format!("pg_hba.conf line `{line}` cannot be preserved ({now}): replace it with an equivalent rule")
+        })
+        .collect()
 }
 
 /// Checks that the configured superuser exists, because pgha creates its own role through it.

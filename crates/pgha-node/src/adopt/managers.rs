@@ -50,7 +50,7 @@ fn obstacle_for(process: &Process, data_dir: &Path) -> Option<Finding> {
     let config_text = config.filter(|path| path.is_absolute()).filter_map(read);
     let mut config_text = config_text.fold(process.args.join(" "), |all, text| all + "\n" + &text);
     // `pg_autoctl run` reads the data directory from its environment.
-    if let Some(named) = process.env_var("PGDATA") {
+    if let Some(named) = process.environment().get("PGDATA") {
         config_text += &format!("\nPGDATA={named}");
     }
     if is_for_other_data_dir(&config_text, data_dir) {

@@ -3,6 +3,7 @@
 mod existing;
 mod managers;
 mod plan;
+mod preflight;
 mod running;
 mod services;
 
@@ -11,7 +12,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use clap::Args;
-use pgha_config::{Config, ConfigArgs, ReportFormat};
+use pgha_config::{Config, ConfigArgs, ConfigError, ReportFormat};
 use pgha_core::report::Finding;
 
 use crate::postgres::LocalPostgres;
@@ -33,13 +34,21 @@ pub struct AdoptArgs {
 }
 
 impl AdoptArgs {
-    /// What adopting would do, as text to print.
-    pub fn render_plan(&self, config: &Config) -> anyhow::Result<String> {
-        let plan = plan::Plan::of(config)?;
-        Ok(match self.output {
+    /// What adopting would do, as text to print, and whether it has no obstacle. `errors` are those
+    /// of the configuration.
+    pub fn render_plan(
+        &self,
+        config: &Config,
+        errors: &[ConfigError],
+    ) -> anyhow::Result<(String, bool)> {
+        let mut plan = plan::Plan::of(config)?;
+        plan.obstacles
+            .splice(..0, errors.iter().map(ToString::to_string));
+        let text = match self.output {
             ReportFormat::Table => plan::text(&plan),
             ReportFormat::Json => format!("{}\n", serde_json::to_string_pretty(&plan)?),
-        })
+        };
+        Ok((text, plan.obstacles.is_empty()))
     }
 }
 

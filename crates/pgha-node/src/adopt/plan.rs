@@ -10,6 +10,7 @@ use pgha_data::control::ClusterState;
 use pgha_data::existing::{AdoptedServer, rules_behind_proxy, rules_by_address, stored_superusers};
 use serde::{Serialize, Serializer};
 
+use super::preflight::{self, Environment};
 use super::{managers, obstacles, running};
 use crate::postgres::{LocalPostgres, find_binaries};
 
@@ -22,7 +23,11 @@ pub(super) struct Plan {
     pub(super) system_identifier: String,
     pub(super) timeline: u32,
     pub(super) is_primary: bool,
-    /// Obstacles to remove before adoption.
+    /// What would keep pgha from starting or working. It can be fixed while the server runs.
+    pub(super) obstacles: Vec<String>,
+    /// Variables of the running server that its archive commands may need.
+    pub(super) environment: Option<Environment>,
+    /// What has to be stopped before adoption.
     #[serde(serialize_with = "serialize_steps")]
     pub(super) first: Vec<Finding>,
     /// The port that PostgreSQL had.
@@ -84,13 +89,14 @@ impl Plan {
         let mut first = obstacles(data_dir);
         // Stopping a manager stops its PostgreSQL; stopping only PostgreSQL would make the manager
         // restart it.
-        if let Some(running) = running::foreign_server(data_dir)?
+        let foreign = running::foreign_server(data_dir)?;
+        if let Some(running) = &foreign
             && managers::running(data_dir).is_empty()
         {
             let pg_ctl = server.installation().binary("pg_ctl");
             first.push(Finding {
                 text: format!("PostgreSQL is running (PID {})", running.pid),
-                hint: running::stop_command(&running, &pg_ctl, data_dir),
+                hint: running::stop_command(running, &pg_ctl, data_dir),
             });
         }
         let mut preserved = AdoptedServer::read(data_dir)?;
@@ -120,6 +126,8 @@ impl Plan {
             system_identifier: cluster.control.system_identifier.to_string(),
             timeline: cluster.control.newest_timeline().0,
             is_primary: !cluster.standby && !standby.contains(&cluster.control.state),
+            obstacles: preflight::obstacles(&server, &preserved, cluster.control.system_identifier),
+            environment: foreign.and_then(|it| preflight::environment(&server, &it)),
             first,
             port: preserved.port,
             postgres_port: config.postgres.listen.port(),
@@ -163,6 +171,17 @@ pub(super) fn text(plan: &Plan) -> String {
             lines.extend(of.iter().map(|line| format!("  {line}")));
         }
     };
+    section(
+        "Fix these before you stop anything:",
+        plan.obstacles.clone(),
+    );
+    section(
+        "The archive commands may need variables of the running server. Give them to pgha's service now, as root:",
+        plan.environment
+            .iter()
+            .map(|it| it.command.clone())
+            .collect(),
+    );
     let first = plan.first.iter();
     let mut first: Vec<String> = first
         .map(|obstacle| format!("{}: {}", obstacle.text, obstacle.hint))

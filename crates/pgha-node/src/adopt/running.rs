@@ -1,5 +1,6 @@
 //! Detects a PostgreSQL running on the data directory that no sidecar started.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -89,12 +90,14 @@ impl Process {
         pids.filter_map(Self::of).collect()
     }
 
-    /// Reads an environment variable of the process. Only root and the process's owner can.
-    pub(super) fn env_var(&self, name: &str) -> Option<String> {
-        let all = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
-        let all = String::from_utf8_lossy(&all).into_owned();
-        let mut set = all.split('\0').filter_map(|line| line.split_once('='));
-        set.find_map(|(key, value)| (key == name).then(|| value.to_owned()))
+    /// Reads the environment of the process. Only root and the process's owner can.
+    pub(super) fn environment(&self) -> BTreeMap<String, String> {
+        let all = fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
+        let all = String::from_utf8_lossy(&all);
+        let pairs = all.split('\0').filter_map(|line| line.split_once('='));
+        pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
     }
 
     /// Reads a process from `/proc`. Returns `None` if it has exited or is a kernel thread.
