@@ -118,6 +118,33 @@ impl ConfigArgs {
         self.given.remove(key);
     }
 
+    /// Renders the flags of the keys that `is_wanted`, quoted for a shell and each after a space.
+    pub fn as_flags(&self, is_wanted: impl Fn(&str, &[String]) -> bool) -> String {
+        let mut text = String::new();
+        for key in KEYS {
+            let items = self
+                .get(key.name)
+                .filter(|items| is_wanted(key.name, items));
+            let Some((flag, items)) = key.flag().zip(items) else {
+                continue;
+            };
+            let values = match key.kind {
+                Kind::Peers | Kind::Hosts => vec![items.join(",")],
+                _ => items.to_vec(),
+            };
+            for value in values {
+                let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c);
+                let value = match value.chars().all(is_plain) {
+                    true => value,
+                    false => format!("'{}'", value.replace('\'', r"'\''")),
+                };
+                // Writing to a string cannot fail.
+                let _ = write!(text, " --{flag} {value}");
+            }
+        }
+        text
+    }
+
     /// Renders these flags as an equivalent configuration file.
     pub fn as_file(&self) -> String {
         let mut text = String::new();

@@ -12,6 +12,8 @@ use crate::output;
 use crate::output::note;
 use crate::session::{Contact, Session};
 
+const SECRET_FILE: &str = "/var/lib/pgha/secret";
+
 pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
     match command {
         MemberCommand::List => {
@@ -26,7 +28,7 @@ pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
             }
             let status = status::fetch(session).await?;
             let command = join_command(&args.name, &status);
-            let text = format!("{joins}: start it with `{command}`");
+            let text = format!("{joins}. {}", join_instructions(&args.name, &status));
             change::print_done_with_command(session, text, command)
         }
         MemberCommand::Remove(args) => remove(session, args).await,
@@ -42,9 +44,28 @@ pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
     }
 }
 
-/// Returns the command to run on the new host. With an existing member's name, it replaces that
+/// Returns the commands to paste on the new host. With an existing member's name, they replace that
 /// lost member.
-pub(crate) fn join_command(name: &str, status: &Status) -> String {
+pub(super) fn join_instructions(name: &str, status: &Status) -> String {
+    let run = join_command(name, status);
+    let has_secret = status.members.iter().any(|it| !it.secrets.is_empty());
+    match (has_secret, status.open) {
+        (true, _) => format!(
+            "On its host, with the package, run this as root and paste the cluster secret:\n  \
+             {} --yes --secret-file -\nWithout the package, copy the secret to {SECRET_FILE}, and \
+             run as postgres:\n  {run} --secret-file {SECRET_FILE}",
+            run.replacen("pgha run", "pgha setup", 1)
+        ),
+        (false, true) => format!("On its host, run as postgres:\n  {run}"),
+        (false, false) => format!(
+            "On its host, with its certificate in PGHA_TLS_CA_FILE, PGHA_TLS_CERT_FILE and \
+             PGHA_TLS_KEY_FILE, run as postgres:\n  {run}"
+        ),
+    }
+}
+
+/// The command without credentials, to which scripts add their own.
+fn join_command(name: &str, status: &Status) -> String {
     let others = status.members.iter().filter(|member| member.name != name);
     let addresses = others.filter_map(|member| member.raft.as_deref());
     let addresses: Vec<&str> = addresses.take(3).collect();

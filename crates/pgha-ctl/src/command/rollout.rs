@@ -126,8 +126,8 @@ fn replacement_hints(status: &Status) -> String {
     let unreachable = status.members.iter().filter(|member| !is_reachable(member));
     let lines = unreachable.map(|member| {
         format!(
-            "start {name}; if its host is permanently lost, replace it by running this on a new host: `{}`\n",
-            member::join_command(&member.name, status),
+            "start {name}; if its host is permanently lost, replace it with a new one. {}\n",
+            member::join_instructions(&member.name, status),
             name = member.name,
         )
     });
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(replacement_hints(&status), "");
         status.members[2].state = "unreachable".to_owned();
         let text = replacement_hints(&status);
-        let command = "`pgha run --name n3 --join n1:7400,n2:7400`";
+        let command = "\n  pgha run --name n3 --join n1:7400,n2:7400\n";
         assert!(text.contains(command), "{text}");
     }
 }

@@ -30,7 +30,8 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let voters = role.voters.len();
     let few = (voters == 2 || voters == 1).then(|| {
         let text = format!("too few voters ({voters}): losing one stops writes");
-        let advice = "start any members that are down, or add a member with `pgha run --join`";
+        let advice =
+            "start any members that are down, or add a member with `pgha-ctl member add NAME`";
         (CheckStatus::Warning, text, advice)
     });
     let silent = joined.silent_voters(&role);

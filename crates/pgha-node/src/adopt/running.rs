@@ -62,12 +62,17 @@ pub(super) fn stop_command(running: &Process, pg_ctl: &Path, data_dir: &Path) ->
         || {
             format!(
                 "{} -D {} -m fast stop",
-                pg_ctl.display(),
-                data_dir.display()
+                shell_word(pg_ctl),
+                shell_word(data_dir)
             )
         },
         |unit| format!("systemctl stop {}", unit.trim_end_matches(".service")),
     )
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    shlex::try_quote(&text).unwrap_or_default().into_owned()
 }
 
 /// A process of any user.

@@ -2,6 +2,7 @@
 //! other hosts.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
@@ -124,8 +125,24 @@ impl Plan {
     }
 }
 
-/// Flags that must be the same on every member of a new cluster.
-const SHARED_FLAGS: [(&str, &str); 2] = [("cluster", "--cluster"), ("initial", "--initial")];
+/// Returns true if another host needs the same flag.
+fn is_shared(key: &str, items: &[String]) -> bool {
+    const OF_ONE_HOST: [&str; 8] = [
+        "advertise",
+        "name",
+        "postgres.advertise",
+        "secret_file",
+        "site",
+        "tags",
+        "virtual_ip_interface",
+        "witness",
+    ];
+    let is_own_address = |item: &String| {
+        let address = item.parse::<SocketAddr>();
+        address.is_ok_and(|it| !it.ip().is_unspecified() && !it.ip().is_loopback())
+    };
+    !OF_ONE_HOST.contains(&key) && (key == "standby.source" || !items.iter().any(is_own_address))
+}
 
 /// Describes the operator's next steps. `secret` is the secret file, if the other hosts may not
 /// have it yet. The commands never contain the secret, because shells keep a history.
@@ -151,18 +168,9 @@ fn next_steps(
              cluster secret (run `cat {}` here to show it):\n\n",
             secret.display()
         );
-        let shared = SHARED_FLAGS.iter().flat_map(|(key, flag)| {
-            let items = config.get(key).unwrap_or_default();
-            items
-                .iter()
-                .map(move |item| format!(" {flag} {}", shell_quote(item)))
-        });
-        let shared: String = shared.collect();
-        let peers = peers.join(",");
+        let shared = config.as_flags(is_shared);
         for other in others {
-            text += &format!(
-                "pgha setup --yes --name {other} --peers {peers}{shared} --secret-file -\n"
-            );
+            text += &format!("pgha setup --yes --name {other}{shared} --secret-file -\n");
         }
     }
     text += "\nRun `pgha-ctl status` on any member to see the cluster status.\n";
@@ -178,11 +186,6 @@ fn next_steps(
     text
 }
 
-/// Quotes a word for a shell.
-fn shell_quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,6 +196,8 @@ mod tests {
         config.set("name", vec!["b".to_owned()]);
         config.set("peers", vec!["a=a:7400".to_owned(), "b=b:7400".to_owned()]);
         config.set("initial", vec!["postgres.parameters.a=it's".to_owned()]);
+        config.set("postgres.data_dir", vec!["/pg data".to_owned()]);
+        config.set("postgres.listen", vec!["10.0.0.2:5433".to_owned()]);
         let secret = Path::new("/data/secret");
         let checked = CheckedConfig {
             ports: vec![("postgres.listen", 5433)],
@@ -201,7 +206,7 @@ mod tests {
             warnings: Vec::new(),
         };
         let shown = next_steps(&config, &checked, Some(secret), "forming");
-        let command = "\npgha setup --yes --name a --peers a=a:7400,b=b:7400 --initial 'postgres.parameters.a=it'\\''s' --secret-file -\n";
+        let command = "\npgha setup --yes --name a --peers a=a:7400,b=b:7400 --pg-data-dir '/pg data' --initial 'postgres.parameters.a=it'\\''s' --secret-file -\n";
         assert!(shown.contains(command), "{shown}");
         assert!(shown.contains("`cat /data/secret`"), "{shown}");
         assert!(!shown.contains("--name b"), "{shown}");
