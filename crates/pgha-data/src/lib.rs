@@ -12,6 +12,7 @@ pub mod flush_test;
 pub mod installation;
 pub mod layout;
 pub mod marker;
+pub mod own_config;
 pub mod pages;
 pub mod postmaster;
 pub mod private_postmaster;

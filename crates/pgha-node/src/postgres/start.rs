@@ -17,8 +17,8 @@ use pgha_data::config::{
 use pgha_data::control::StandbyMinimums;
 use pgha_data::postmaster::remove_corrupt_lock_files;
 use pgha_data::{
-    ControlData, IGNORED_PID, prepare_primary, prepare_standby, rewound_to, stale_postmaster_pid,
-    tablespaces, timeline,
+    ControlData, IGNORED_PID, own_config, prepare_primary, prepare_standby, rewound_to,
+    stale_postmaster_pid, tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
@@ -100,6 +100,8 @@ fn plan(
         StartRole::Standby { .. } => {
             prepare_standby(data_dir)?;
             let control = ControlData::read(&server.installation(), data_dir)?;
+            // The sidecar may have exited just after a rewind or re-clone.
+            own_config::restore(&server.layout, control.system_identifier)?;
             let reached = control.checkpoint.max(control.min_recovery_end);
             timeline::remove_foreign_histories(data_dir, control.newest_timeline(), reached)?;
             // Timeline numbers that were blocked for a promotion that never happened would be taken

@@ -184,6 +184,13 @@ impl Local {
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
     }
 
+    /// Whether the configuration files in the data directory outlast a rewind or re-clone. They do
+    /// not if they belong to other data, or may be why PostgreSQL does not start.
+    pub fn keeps_config(&self, state: &ClusterState) -> bool {
+        let is_own = |data: &DataCluster| Some(data.system_identifier) == state.system_identifier;
+        self.start_failures.count == 0 && matches!(&self.data, Data::Cluster(data) if is_own(data))
+    }
+
     /// Whether a clone may come from the repository instead of from the member `from`.
     pub fn may_clone_from_repository(
         &self,

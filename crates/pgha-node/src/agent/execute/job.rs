@@ -65,6 +65,7 @@ impl Agent {
             },
             in_place: self.local.reinits_in_place(&self.state.borrow().state),
             replaces_unproven: self.local.is_disposable(&self.state.borrow().state),
+            keeps_config: self.local.keeps_config(&self.state.borrow().state),
             catch_up: (self.catch_up.clone())
                 .filter(|_| self.local.lacks_only_wal(&self.state.borrow().state)),
             progress: Box::new(move |text| drop(progress.send(Event::Progress(text)))),

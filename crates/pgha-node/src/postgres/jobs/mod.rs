@@ -73,6 +73,8 @@ pub struct JobContext {
     pub in_place: bool,
     /// See [`pgha_core::decide::Local::is_disposable`].
     pub replaces_unproven: bool,
+    /// See [`pgha_core::decide::Local::keeps_config`].
+    pub keeps_config: bool,
     /// Tried before cloning if the data only lacks WAL.
     pub catch_up: Option<CatchUp>,
     /// Reports a progress message.
@@ -101,8 +103,12 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
             discard::count_commits(&context).await,
         )),
         JobKind::Promote { epoch } => promotion::promote(&context, epoch).await,
-        JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
-        JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,
+        JobKind::Clone { from, epoch } => {
+            replace::keeping_config(&context, replace::clone(&context, &from, epoch)).await
+        }
+        JobKind::Rewind { from, epoch } => {
+            replace::keeping_config(&context, replace::rewind(&context, &from, epoch)).await
+        }
         JobKind::InstallRestore => blocking_io(|| replace::install_restore(&context)),
         JobKind::RevertRestore => blocking_io(|| replace::revert_restore(&context)),
         JobKind::Exchange => replace::swap_data_directories(&context).await,

@@ -9,7 +9,7 @@ use pgha_core::lineage::Verdict;
 use pgha_core::{Epoch, Lsn, MemberName};
 use pgha_data::files::{blocking_io, remove_durably};
 use pgha_data::swap::COPIED_FILE;
-use pgha_data::{ControlData, restored, shadow_directory};
+use pgha_data::{ControlData, own_config, restored, shadow_directory};
 use pgha_guard::clock;
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOutcome, RewindOptions};
@@ -19,6 +19,26 @@ use tokio::time::timeout;
 use super::source::{QUERY_TIMEOUT, options, password};
 use super::space::check_clone_space;
 use super::{JobContext, discard};
+
+/// Runs a job that would replace the member's configuration files with those of its source.
+pub(super) async fn keeping_config(
+    context: &JobContext,
+    job: impl Future<Output = anyhow::Result<JobDone>>,
+) -> anyhow::Result<JobDone> {
+    let server = context.worker.server();
+    let data = context.state.system_identifier.unwrap_or_default();
+    // A corrupt file must not prevent the repair.
+    if context.keeps_config
+        && let Err(error) = blocking_io(|| own_config::save(&server.layout, data))
+    {
+        tracing::warn!(%error, "could not save this member's configuration files: it gets those of its source");
+    }
+    let done = Box::pin(job).await;
+    if let Err(error) = blocking_io(|| own_config::restore(&server.layout, data)) {
+        tracing::warn!(%error, "could not restore this member's configuration files yet");
+    }
+    done
+}
 
 pub(super) async fn clone(
     context: &JobContext,
