@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pgha_core::report::{Disk, Facts, Finding};
 use pgha_runtime::tick;
+use pgha_runtime::watched_files::WatchedFiles;
 use tokio::sync::watch;
 
 use crate::access::certificate_expiry;
@@ -20,14 +21,22 @@ const CHANGE_THRESHOLD_DIVISOR: u64 = 1000;
 pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
     node.supervise("store latency", probe_store(Arc::clone(&node)));
     let mut reported = Facts::default();
+    let mut certificate = WatchedFiles::new(Vec::new());
     loop {
         tick::next(POLL_INTERVAL).await;
         let task_context = Arc::clone(&node);
         // A hung disk blocks only this task.
         let checked = tokio::task::spawn_blocking(move || {
-            certificate_warnings(&task_context).collect::<Vec<_>>()
+            reload_renewed_certificate(&task_context, &mut certificate);
+            (
+                certificate_warnings(&task_context).collect::<Vec<_>>(),
+                certificate,
+            )
         });
-        let Ok(warnings) = checked.await else { return };
+        let Ok((warnings, watched)) = checked.await else {
+            return;
+        };
+        certificate = watched;
         let mut facts = of_disks.borrow().clone();
         facts.warnings.extend(warnings);
         facts.warnings.extend(node.findings.warnings());
@@ -45,6 +54,26 @@ async fn probe_store(node: Arc<Node>) {
     }
 }
 
+/// PostgreSQL keeps serving a certificate that was replaced until it is reloaded.
+fn reload_renewed_certificate(node: &Node, watched: &mut WatchedFiles) {
+    let Some((server, joined)) = node.server.as_ref().zip(node.joined()) else {
+        return;
+    };
+    let state = joined.raft.state().borrow().clone();
+    let parameters = server.explicit_parameters(&state.state);
+    let key = parameters.get("ssl_key_file").unwrap_or("server.key");
+    let files = server.user_certificate(&parameters).into_iter();
+    let files: Vec<_> = files
+        .flat_map(|it| [it, server.layout.data_dir.join(key)])
+        .collect();
+    if files != watched.files() {
+        *watched = WatchedFiles::new(files);
+    } else if watched.have_changed() {
+        tracing::info!("reloading PostgreSQL after a change of {files:?}");
+        node.send(Event::Reload);
+    }
+}
+
 /// Warnings about client-facing certificates that expire soon or are not used.
 fn certificate_warnings(node: &Node) -> impl Iterator<Item = (String, Finding)> {
     let of_postgres = || {
@@ -57,17 +86,13 @@ fn certificate_warnings(node: &Node) -> impl Iterator<Item = (String, Finding)> 
     let (of_postgres, unused) = of_postgres().unwrap_or_default();
     let of_http = node.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
-    let renew = "renew the certificate";
-    let all = [
-        ("ssl_cert_file", of_postgres, ", then run `pgha-ctl reload`"),
-        ("http.cert_file", of_http, ""),
-    ];
-    let expiring = all.into_iter().filter_map(move |(key, file, then)| {
+    let all = [("ssl_cert_file", of_postgres), ("http.cert_file", of_http)];
+    let expiring = all.into_iter().filter_map(|(key, file)| {
         let file = file?;
         let expiry = certificate_expiry(&file)?;
         let finding = Finding {
             text: format!("the certificate in {} {expiry}", file.display()),
-            hint: format!("{renew}{then}"),
+            hint: "renew the certificate".to_owned(),
         };
         Some((key.to_owned(), finding))
     });

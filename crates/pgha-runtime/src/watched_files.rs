@@ -30,6 +30,11 @@ impl WatchedFiles {
         }
     }
 
+    /// The watched files.
+    pub fn files(&self) -> &[PathBuf] {
+        &self.files
+    }
+
     /// Calls `read` after each change, for the life of the process. An error is logged, and the
     /// next change triggers a retry. Uses a dedicated thread, so that a hung file system blocks
     /// nothing else.
@@ -57,7 +62,7 @@ impl WatchedFiles {
 
     /// Whether the files have changed and settled. Renewal tools replace one file at a time, so a
     /// change counts only once two polls agree.
-    fn have_changed(&mut self) -> bool {
+    pub fn have_changed(&mut self) -> bool {
         let now = content(&self.files);
         let is_settled = now == self.last;
         self.last = now;
