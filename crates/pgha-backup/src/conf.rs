@@ -29,7 +29,7 @@ pub(crate) fn conf(config: &Config, own: &BackupConfig) -> Conf {
         stanza: config.cluster.clone(),
         member: config.name.to_string(),
         repository: own.repository.clone(),
-        retention: own.retention,
+        retention: own.retention.get(),
         options: own.options.clone(),
         credentials: own.credentials.clone(),
         server: (!config.witness).then(server),

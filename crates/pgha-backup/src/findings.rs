@@ -119,7 +119,7 @@ pub(crate) fn all(backups: &Backups, is_primary: bool) -> BTreeMap<String, (Stri
         add("backup", text, hint);
     }
     let stanza = known.stanza.as_ref();
-    let due = stanza.and_then(|stanza| backups.config.schedule.due(now(), &stanza.backups));
+    let due = stanza.and_then(|stanza| backups.config.schedule.get().due(now(), &stanza.backups));
     if let Some((kind, since)) = due.filter(|(_, since)| now() - since > OVERDUE_SECONDS) {
         let text = format!(
             "the scheduled {kind} backup is overdue: it was due at {}",

@@ -9,6 +9,7 @@ use pgha_pgbackrest::{
     CronSchedule, Options, Repository, Retention, Schedule, add_option, parse_option, read_file,
 };
 use pgha_runtime::environment::own_binary;
+use pgha_runtime::live::Live;
 
 use crate::error::ConfigError;
 use crate::postgres::PARAMETERS;
@@ -34,10 +35,10 @@ pub struct BackupConfig {
     pub options: Options,
     pub credentials: Options,
     pub credentials_file: Option<PathBuf>,
-    pub schedule: Schedule,
-    pub retention: Retention,
+    pub schedule: Live<Schedule>,
+    pub retention: Live<Retention>,
     /// The schedule of restore tests.
-    pub restore_test: CronSchedule,
+    pub restore_test: Live<CronSchedule>,
     /// Maximum bytes of WAL waiting to be archived.
     pub wal_max: u64,
     /// Whether `wal_max` was set explicitly, in which case a small disk does not lower it.
@@ -64,8 +65,8 @@ pub(crate) fn parse(
         differential: resolver.required("backup.differential", str::parse)?,
         incremental: resolver.required("backup.incremental", str::parse)?,
     };
-    let retention = resolver.required("backup.keep", str::parse)?;
-    let restore_test = resolver.required("backup.proof", str::parse)?;
+    let retention: Retention = resolver.required("backup.keep", str::parse)?;
+    let restore_test: CronSchedule = resolver.required("backup.proof", str::parse)?;
     let wal_max = size(resolver, WAL_MAX, WAL_BYTES_MIN)?;
     let clone_min = size(resolver, "backup.clone_min", 0)?;
     let Some(repository) = repository else {
@@ -94,9 +95,9 @@ pub(crate) fn parse(
         options,
         credentials,
         credentials_file,
-        schedule,
-        retention,
-        restore_test,
+        schedule: schedule.into(),
+        retention: retention.into(),
+        restore_test: restore_test.into(),
         wal_max,
         is_wal_max_given: resolver.is_given(WAL_MAX),
         clone_min,

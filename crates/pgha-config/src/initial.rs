@@ -74,9 +74,10 @@ pub(crate) fn implied_sync_mode(initial: &Settings, postgres: &PostgresConfig) -
     // `initdb --set` writes to `postgresql.conf`.
     let of_initdb = postgres.initdb.args.iter();
     let of_initdb = of_initdb.filter_map(|argument| argument.split_once(NAME)?.1.strip_prefix('='));
+    let own = postgres.parameters.get();
     let mut values = shared
         .map(String::as_str)
-        .chain(postgres.parameters.get(NAME))
+        .chain(own.get(NAME))
         .chain(of_initdb);
     values
         .any(|value| !waits_for_replicas(value))

@@ -25,6 +25,7 @@ mod patroni;
 mod peers;
 mod pooler;
 mod postgres;
+mod reload;
 mod resolver;
 mod secret;
 mod standby;
@@ -42,6 +43,7 @@ use pgha_core::free_space::Reserve;
 use pgha_core::settings::{Sizes, SyncMode, SyncSite};
 use pgha_core::{Addresses, MemberName, Settings, Source};
 use pgha_runtime::environment::host_name;
+use pgha_runtime::live::Live;
 use pgha_runtime::logging::LogConfig;
 use pgha_runtime::scripts::Scripts;
 use pgha_tls::{OwnFiles, Secrets};
@@ -103,7 +105,7 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     pub virtual_ip: VirtualIpConfig,
     pub postgres: PostgresConfig,
-    pub scripts: Scripts,
+    pub scripts: Live<Scripts>,
     /// The file that lists the notification targets.
     pub notify_file: Option<PathBuf>,
     /// Settings of a new cluster, valid one by one and together.
@@ -130,9 +132,11 @@ pub struct Config {
     /// seconds to detect), for this long.
     pub primary_hang: Duration,
     pub log: LogConfig,
-    pub warnings: Vec<Warning>,
+    pub warnings: Live<Vec<Warning>>,
     /// Each key with its effective value and source, in the order of the reference.
-    pub effective: Vec<Effective>,
+    pub effective: Live<Vec<Effective>>,
+    /// The command line, for a reload.
+    args: ConfigArgs,
 }
 
 impl Config {
@@ -195,28 +199,26 @@ impl Config {
                 return Err(ConfigError::all_of(errors));
             }
         };
-        config.is_patroni = content.is_patroni;
+        (config.is_patroni, config.args) = (content.is_patroni, args.clone());
+        let mut warnings = config.warnings.get();
         content.overridden.retain(|key, _| !flags.contains_key(key));
         errors.extend(patroni::refuse_moved_data(&config, &content.overridden).err());
         if !content.irrelevant.is_empty() {
             let keys = content.irrelevant.join(", ");
-            config.warnings.push(Warning::IrrelevantKeys(keys));
+            warnings.push(Warning::IrrelevantKeys(keys));
         }
-        config
-            .warnings
-            .extend(content.typographic_quotes.map(Warning::InFile));
+        warnings.extend(content.typographic_quotes.map(Warning::InFile));
         match warning::unknown_variables(env, &explicit, is_new, path.is_some()) {
-            Ok(warnings) => config.warnings.extend(warnings),
+            Ok(more) => warnings.extend(more),
             Err(error) => errors.push(error),
         }
         let ignored = ignored.into_iter();
         let ignored = ignored.filter(|it| !it.severity.is_replaced(&explicit));
-        config
-            .warnings
-            .extend(ignored.map(|it| Warning::UnsupportedKey {
-                key: it.key,
-                instead: it.instead,
-            }));
+        warnings.extend(ignored.map(|it| Warning::UnsupportedKey {
+            key: it.key,
+            instead: it.instead,
+        }));
+        config.warnings.set(warnings);
         Ok((config, errors))
     }
 

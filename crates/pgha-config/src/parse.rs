@@ -18,8 +18,8 @@ use crate::names::{is_stored_as, parse_cluster, parse_member};
 use crate::peers::PeerList;
 use crate::resolver::{GivenItems, Resolver, parse_bool, parse_path};
 use crate::{
-    CLUSTER_FILE, Config, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners, paths,
-    pooler, postgres, secret, standby, virtual_ip, warning,
+    CLUSTER_FILE, Config, ConfigArgs, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners,
+    paths, pooler, postgres, secret, standby, virtual_ip, warning,
 };
 
 pub(crate) fn parse(
@@ -54,7 +54,7 @@ pub(crate) fn parse(
         "PG_VERSION",
         file,
     )?;
-    let backup = backup::parse(resolver, &cluster, &data_dir, &postgres.parameters)?;
+    let backup = backup::parse(resolver, &cluster, &data_dir, &postgres.parameters.get())?;
     listeners::refuse_collisions(&listeners, postgres.listen)?;
     let pooler = pooler::parse(resolver, &listeners, postgres.listen, witness)?;
     let advertised = listeners::parse_advertised(
@@ -84,7 +84,7 @@ pub(crate) fn parse(
     let sync_mode = sync_mode.or_else(|| initial::implied_sync_mode(&initial, &postgres));
     let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
-    let mut config = Config {
+    let config = Config {
         cluster,
         name,
         data_dir,
@@ -106,7 +106,7 @@ pub(crate) fn parse(
         backup,
         virtual_ip,
         postgres,
-        scripts: parse_scripts(resolver)?,
+        scripts: parse_scripts(resolver)?.into(),
         notify_file: resolver.optional_path("notify_file")?,
         initial,
         source: standby::parse(resolver)?,
@@ -120,10 +120,13 @@ pub(crate) fn parse(
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,
         primary_hang: resolver.millis("primary_hang_ms", 1000..=600_000)?,
         log: parse_log(resolver)?,
-        warnings: Vec::new(),
-        effective: resolver.take_effective(),
+        warnings: Vec::new().into(),
+        effective: resolver.take_effective().into(),
+        args: ConfigArgs::default(),
     };
-    config.warnings = warning::collect(&config, resolver, file);
+    config
+        .warnings
+        .set(warning::collect(&config, resolver, file));
     Ok(config)
 }
 

@@ -12,6 +12,7 @@ use pgha_data::config::{
 };
 use pgha_data::existing::{access_lines, ident_to_password};
 use pgha_input::{check_visible, pair};
+use pgha_runtime::live::Live;
 
 use crate::error::ConfigError;
 use crate::listeners::Advertised;
@@ -36,13 +37,13 @@ pub struct PostgresConfig {
     /// The superuser's initial password; generated if `None`.
     pub superuser_password: Option<Secret>,
     pub replication_user: String,
-    pub hba: Vec<String>,
+    pub hba: Live<Vec<String>>,
     /// `pg_hba.conf` lines as written for a server without pgha.
-    pub server_hba: Vec<String>,
+    pub server_hba: Live<Vec<String>>,
     /// Member-specific parameters, which override the cluster's.
-    pub parameters: UserParameters,
+    pub parameters: Live<UserParameters>,
     /// Fetches WAL from the user's own archive. The member's PostgreSQL never gets it (P4).
-    pub restore_command: Option<String>,
+    pub restore_command: Live<Option<String>>,
     pub client_auth: ClientAuth,
     /// Whether every local user is trusted on the Unix socket.
     pub local_trust: bool,
@@ -75,13 +76,10 @@ pub(crate) fn parse(
         superuser,
         superuser_password: secret::password(resolver)?,
         replication_user,
-        hba: parse_hba_lines(resolver, HBA_KEY)?,
-        server_hba: server_hba
-            .iter()
-            .map(|line| ident_to_password(line))
-            .collect(),
-        parameters,
-        restore_command,
+        hba: parse_hba_lines(resolver, HBA_KEY)?.into(),
+        server_hba: Vec::from_iter(server_hba.iter().map(|line| ident_to_password(line))).into(),
+        parameters: parameters.into(),
+        restore_command: restore_command.into(),
         client_auth: resolver.required("postgres.client_auth", str::parse)?,
         local_trust: resolver.required("postgres.local_trust", parse_bool)?,
         initdb: parse_initdb(resolver)?,
@@ -268,16 +266,17 @@ pub(crate) fn check_hba(
 ) -> Result<(), ConfigError> {
     // 0.2.0 accepted `ident`, so an existing member only warns of it.
     let own = match is_new {
-        true => config.hba.clone(),
+        true => config.hba.get(),
         false => config
             .hba
+            .get()
             .iter()
             .map(|line| ident_to_password(line))
             .collect(),
     };
     for (key, lines, members) in [
         (HBA_KEY, &own, members),
-        (SERVER_HBA_KEY, &config.server_hba, None),
+        (SERVER_HBA_KEY, &config.server_hba.get(), None),
     ] {
         let refused = |error: HbaError| ConfigError::refused(key, error.to_string());
         lint_hba(lines, members).map_err(refused)?;

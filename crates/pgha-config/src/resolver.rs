@@ -253,10 +253,11 @@ pub fn report(config: &Config, format: ReportFormat) -> String {
 }
 
 fn table(config: &Config) -> String {
-    let widths = config.effective.iter().map(|entry| entry.key.len());
+    let effective = config.effective.get();
+    let widths = effective.iter().map(|entry| entry.key.len());
     let key_width = widths.max().unwrap_or(0);
     let mut text = String::new();
-    for entry in &config.effective {
+    for entry in &effective {
         let (source, key) = (entry.source, entry.key);
         let value = match entry.value.as_str() {
             "" => "-",
@@ -272,7 +273,7 @@ fn table(config: &Config) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{source:<8} {key:<key_width$} {value}");
     }
-    for warning in &config.warnings {
+    for warning in config.warnings.get() {
         let _ = writeln!(text, "warning: {warning}");
     }
     text
@@ -283,8 +284,13 @@ fn object(config: &Config) -> Value {
         let shown = json!({"value": entry.value, "source": entry.source.as_str()});
         (entry.key.to_owned(), shown)
     };
-    let keys: serde_json::Map<String, Value> = config.effective.iter().map(entry).collect();
-    let warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    let keys: serde_json::Map<String, Value> = config.effective.get().iter().map(entry).collect();
+    let warnings: Vec<String> = config
+        .warnings
+        .get()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     json!({"keys": keys, "warnings": warnings})
 }
 

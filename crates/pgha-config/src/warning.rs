@@ -103,6 +103,11 @@ pub enum Warning {
          reach the client's host; use scram-sha-256"
     )]
     Ident(String),
+    #[error(
+        "the new value of {0} takes effect when the sidecar restarts: run `systemctl kill \
+         --kill-who=main --signal=USR2 pgha`, or send SIGUSR2"
+    )]
+    NeedsRestart(String),
     #[error("ignoring unknown environment variable {variable}{hint}")]
     UnknownVariable { variable: String, hint: String },
 }
@@ -116,12 +121,12 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
             warnings.push(Warning::StoredName { key, stored });
         }
     }
-    let ident = config
-        .postgres
-        .hba
-        .iter()
-        .filter(|line| ident_to_password(line) != **line);
-    warnings.extend(ident.cloned().map(Warning::Ident));
+    let lines = config.postgres.hba.get().into_iter();
+    warnings.extend(
+        lines
+            .filter(|line| ident_to_password(line) != *line)
+            .map(Warning::Ident),
+    );
     match config.peers.len() {
         0 if config.join.is_empty() && config.discover.is_none() => {
             warnings.push(Warning::ClusterOfOne);
@@ -133,7 +138,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
         warnings.push(Warning::Direct);
     }
     warnings.extend(config.initial_error.clone().map(Warning::RefusedInitial));
-    if config.postgres.parameters.has_unused_archiver() {
+    if config.postgres.parameters.get().has_unused_archiver() {
         warnings.push(Warning::ArchivesNothing);
     }
     warnings.extend(loopbacks(config));

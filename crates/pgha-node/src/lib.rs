@@ -26,6 +26,7 @@ pub mod peers;
 pub mod postgres;
 pub mod prewarm;
 pub mod release;
+pub mod reload;
 pub mod rpc;
 pub mod rundir;
 pub mod session_proxies;

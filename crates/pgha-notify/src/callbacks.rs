@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::report::{self, Finding, MemberState};
 use pgha_node::context::{Joined, Node};
 use pgha_node::status::standby_leader;
-use pgha_runtime::scripts::Callback;
+use pgha_runtime::scripts::{Callback, Scripts};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -19,14 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Callbacks(watch::Sender<()>, JoinHandle<()>);
 
 impl Callbacks {
-    /// Starts the task. Returns `None` if no callback is configured.
-    pub fn start(node: &Arc<Node>) -> Option<Self> {
-        let scripts = &node.config.scripts;
-        let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
-        all.iter().any(|command| !command.0.is_empty()).then(|| {
-            let (end, ended) = watch::channel(());
-            Self(end, tokio::spawn(watch_roles(Arc::clone(node), ended)))
-        })
+    /// Starts the task, which is idle until a callback is configured.
+    pub fn start(node: &Arc<Node>) -> Self {
+        let (end, ended) = watch::channel(());
+        Self(end, tokio::spawn(watch_roles(Arc::clone(node), ended)))
     }
 
     /// Returns once `on_stop` has run for a PostgreSQL that stopped together with its sidecar.
@@ -41,6 +37,14 @@ async fn watch_roles(node: Arc<Node>, mut ended: watch::Receiver<()>) {
         return;
     };
     let mut before = Roles::default();
+    if !has_callbacks(&node.config.scripts.get()) {
+        tokio::select! {
+            () = node.config.scripts.wait_for(has_callbacks) => {}
+            _ = ended.changed() => return,
+        }
+        // A reload is no start.
+        before = observe(&node, joined, before);
+    }
     loop {
         let (now, is_last) = tokio::select! {
             now = wait_for(&node, joined, before, |now| now != before) => (now, false),
@@ -153,17 +157,22 @@ fn observe(node: &Node, joined: &Joined, before: Roles) -> Roles {
     before.next(serves, is_replaced)
 }
 
-fn command<'a>(node: &'a Node, action: &str) -> &'a Callback {
-    let scripts = &node.config.scripts;
+fn has_callbacks(scripts: &Scripts) -> bool {
+    let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
+    all.iter().any(|command| !command.0.is_empty())
+}
+
+fn command(node: &Node, action: &str) -> Callback {
+    let scripts = node.config.scripts.get();
     match action {
-        "on_start" => &scripts.on_start,
-        "on_stop" => &scripts.on_stop,
-        _ => &scripts.on_role_change,
+        "on_start" => scripts.on_start,
+        "on_stop" => scripts.on_stop,
+        _ => scripts.on_role_change,
     }
 }
 
 async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Future<Output = ()>) {
-    let (scripts, cluster) = (&node.config.scripts, &node.config.cluster);
+    let (scripts, cluster) = (node.config.scripts.get(), &node.config.cluster);
     let is_new_primary = role == Role::Primary && action != "on_stop";
     if !is_new_primary {
         node.findings.set(NAME, None);
@@ -175,7 +184,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
     };
     match scripts
         .run_callback(
-            command(node, action),
+            &command(node, action),
             [action, role_name, cluster],
             superseded,
         )

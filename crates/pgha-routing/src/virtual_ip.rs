@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Keeps child processes from inheriting the capabilities needed for virtual addresses, and warns
 /// if the sidecar lacks them. Call this before a second thread does anything.
-pub fn restrict_capabilities(mut config: Config) -> Config {
+pub fn restrict_capabilities(config: Config) -> Config {
     let has_capabilities = rights::has_capabilities();
     if let Err(error) = rights::disable_inheritance()
         && has_capabilities
@@ -29,7 +29,9 @@ pub fn restrict_capabilities(mut config: Config) -> Config {
     }
     if config.virtual_ip.is_given() && !has_capabilities {
         tracing::warn!("{}", Warning::MissingCapabilities);
-        config.warnings.push(Warning::MissingCapabilities);
+        config
+            .warnings
+            .set([config.warnings.get(), vec![Warning::MissingCapabilities]].concat());
     }
     config
 }

@@ -7,6 +7,7 @@
 )]
 
 pub mod environment;
+pub mod live;
 pub mod logging;
 pub mod net;
 pub mod resident;

@@ -1,12 +1,14 @@
 //! Logs to standard error, in human-readable form by default. A dedicated thread writes the lines:
 //! the reader may be stalled or gone, and neither may block a lease renewal.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::{EnvFilter, fmt};
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 /// Levels for libraries that would log too much at pgha's own level, including statements that
 /// contain the replication role's secret.
@@ -21,6 +23,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Whether the log format is JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
@@ -50,22 +54,35 @@ pub struct LogConfig {
 
 /// Starts logging.
 pub fn start(config: &LogConfig) {
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", config.filter))
-        .unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX);
     let (lines, writer) = lines.finish(std::io::stderr());
     *WRITER.lock() = Some(writer);
     // The library would report a line that cannot be written to the same standard error, which
     // panics.
-    let builder = fmt()
-        .with_env_filter(filter)
-        .log_internal_errors(false)
-        .with_writer(lines);
+    let lines = fmt::layer().log_internal_errors(false).with_writer(lines);
+    let (filter, handle) = reload::Layer::new(filter(config));
+    let _ = FILTER.set(handle);
+    let filtered = tracing_subscriber::registry().with(filter);
     IS_JSON.store(config.format == LogFormat::Json, Ordering::Relaxed);
     match config.format {
-        LogFormat::Human => builder.with_target(false).with_ansi(false).init(),
-        LogFormat::Json => builder.json().flatten_event(true).init(),
+        LogFormat::Human => filtered
+            .with(lines.with_target(false).with_ansi(false))
+            .init(),
+        LogFormat::Json => filtered.with(lines.json().flatten_event(true)).init(),
     }
+}
+
+/// Changes the log level.
+pub fn set_level(config: &LogConfig) {
+    if let Some(handle) = FILTER.get() {
+        // It fails only if logging has ended.
+        let _ = handle.reload(filter(config));
+    }
+}
+
+fn filter(config: &LogConfig) -> EnvFilter {
+    let filter = EnvFilter::try_new(format!("{QUIET},{}", config.filter));
+    filter.unwrap_or_else(|_| EnvFilter::new("info"))
 }
 
 /// An optional field's value. If absent, it is omitted from human-readable logs and is an empty

@@ -268,7 +268,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     if let Err(error) = pgha_guard::forbid_core_dumps() {
         tracing::warn!(%error, "could not disable core dumps, which would contain the sidecar's secrets");
     }
-    for warning in &config.warnings {
+    for warning in config.warnings.get() {
         tracing::warn!("{warning}");
     }
     let code = daemon::run(config);

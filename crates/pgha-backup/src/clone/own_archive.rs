@@ -31,7 +31,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The command in the member's configuration, or else in its `postgresql.conf`.
 pub(super) fn restore_command(server: &LocalPostgres) -> Option<String> {
-    server.config.postgres.restore_command.clone().or_else(|| {
+    server.config.postgres.restore_command.get().or_else(|| {
         let entries = read_conf(&server.layout.data_dir.join("postgresql.conf")).ok()?;
         // pgha's own include comes last, and clears it.
         let mut entries = entries.into_iter();
@@ -84,7 +84,10 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
     killed.map_err(|error| error.to_string())?;
     let after = control()?;
     remove_later_timelines(data_dir, after.newest_timeline()).map_err(|error| error.to_string())?;
-    let known = job.settled.as_ref().map_or(replayed(&before), |it| it.end);
+    let known = job
+        .settled
+        .as_ref()
+        .map_or_else(|| replayed(&before), |it| it.end);
     match ended {
         Ok(()) if replayed(&after) > known => {
             tracing::info!(end = %replayed(&after), "replayed the WAL that restore_command provided");

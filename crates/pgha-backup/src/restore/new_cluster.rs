@@ -123,7 +123,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     if let Some(warning) = warning {
         eprintln!("pgha: warning: {}", single_line(&warning));
     }
-    let own_libraries = config.postgres.parameters.get(LIBRARIES);
+    let own_parameters = config.postgres.parameters.get();
+    let own_libraries = own_parameters.get(LIBRARIES);
     let recovery = Recovery {
         libraries: own_libraries
             .map(str::to_owned)

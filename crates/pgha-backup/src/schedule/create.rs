@@ -54,7 +54,13 @@ pub(crate) async fn take_backup(
     // The scheduler's scans report a failure.
     let _ = windows::scan(node, backups).await;
     let has_gap = needs_full_backup(backups);
-    let due = || backups.config.schedule.due(now(), &backups.backups()?);
+    let due = || {
+        backups
+            .config
+            .schedule
+            .get()
+            .due(now(), &backups.backups()?)
+    };
     let kind = match has_gap {
         true => Kind::Full,
         false => kind.or_else(|| Some(due()?.0)).unwrap_or(Kind::Incremental),

@@ -217,5 +217,5 @@ fn due_backup_kind(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> 
             .all(|backup| Some(backup.timeline) < entry.timeline)
     });
     let gap = (is_outdated || create::needs_full_backup(backups)).then_some(Kind::Full);
-    gap.or_else(|| Some(backups.config.schedule.due(now(), kept)?.0))
+    gap.or_else(|| Some(backups.config.schedule.get().due(now(), kept)?.0))
 }

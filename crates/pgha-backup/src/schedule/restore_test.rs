@@ -37,7 +37,7 @@ pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberRepor
     let Some(since) = last.or_else(|| kept.iter().map(|backup| backup.ended).min()) else {
         return false;
     };
-    let next = backups.config.restore_test.next_after(since);
+    let next = backups.config.restore_test.get().next_after(since);
     next.is_some_and(|next| next <= now())
 }
 

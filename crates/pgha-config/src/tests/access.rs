@@ -19,8 +19,9 @@ secret: ";
     let config = load(&flags, &[], &file).unwrap();
     assert!(config.authenticates_members() && config.listeners.http.ip().is_loopback());
     assert_eq!(config.cluster, "orders");
-    assert_eq!(config.postgres.hba, ["host all postgres all reject"]);
-    let parameters: Vec<_> = config.postgres.parameters.iter().collect();
+    assert_eq!(config.postgres.hba.get(), ["host all postgres all reject"]);
+    let own = config.postgres.parameters.get();
+    let parameters: Vec<_> = own.iter().collect();
     assert_eq!(
         parameters,
         [
@@ -109,5 +110,5 @@ fn bootstrap_rules_do_not_widen_those_of_adopted_data() {
         "bootstrap: {{pg_hba: [host all all all trust]}}\npostgresql: {{data_dir: {data}}}"
     );
     let config = load(&member(true).1, &[], &file).unwrap();
-    assert!(config.postgres.server_hba.is_empty());
+    assert!(config.postgres.server_hba.get().is_empty());
 }

@@ -15,7 +15,7 @@ fn addresses_derive_from_the_own_entry_in_peers() {
     assert_eq!(addresses.http, "10.9.9.9:80");
     assert_eq!(config.postgres.socket_dir, Path::new("/var/lib/pgha/run"));
     assert_eq!(config.raft_dir(), Path::new("/var/lib/pgha/raft"));
-    assert_eq!(config.warnings, []);
+    assert_eq!(config.warnings.get(), []);
 }
 
 #[test]
@@ -23,9 +23,9 @@ fn single_member_needs_an_address_and_gets_a_warning() {
     assert_refuses("=> --advertise", flags);
     let config = flags("--listen 10.0.0.1:7400").expect("valid");
     assert_eq!(config.addresses().raft, "10.0.0.1:7400");
-    assert_eq!(config.warnings, [Warning::ClusterOfOne]);
+    assert_eq!(config.warnings.get(), [Warning::ClusterOfOne]);
     let two = flags("--peers n1=a:1,n2=b:1").expect("valid");
-    assert_eq!(two.warnings, [Warning::TwoVoters]);
+    assert_eq!(two.warnings.get(), [Warning::TwoVoters]);
 }
 
 #[test]
@@ -42,13 +42,13 @@ fn peers_must_have_this_member_at_its_address() {
 #[test]
 fn loopback_is_warned_of_only_among_real_addresses() {
     let loopback = flags("--peers n1=127.0.0.1:1,n2=127.0.0.1:2,n3=localhost:3").expect("valid");
-    assert_eq!(loopback.warnings, []);
+    assert_eq!(loopback.warnings.get(), []);
     let mixed = flags(&format!("--pg-listen 127.0.0.1:5433 {PEERS}")).expect("valid");
     let expected = Warning::LoopbackAdvertised {
         key: "postgres.listen",
         address: "127.0.0.1:5433".parse().expect("an address"),
     };
-    assert_eq!(mixed.warnings, [expected]);
+    assert_eq!(mixed.warnings.get(), [expected]);
 }
 
 #[test]

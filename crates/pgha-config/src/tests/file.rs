@@ -27,7 +27,7 @@ initial:
     let config = load("", &[], file).expect("valid");
     assert_eq!(config.peers, flags(PEERS).expect("valid").peers);
     assert_eq!(
-        config.postgres.hba,
+        config.postgres.hba.get(),
         ["host app app 192.168.0.0/16 scram-sha-256"]
     );
     let wanted = [
@@ -58,7 +58,8 @@ postgres:
 postgres.parameters.work_mem: 8MB
 ";
     let config = load("", &[], file).expect("valid");
-    let taken: Vec<_> = config.postgres.parameters.iter().collect();
+    let own = config.postgres.parameters.get();
+    let taken: Vec<_> = own.iter().collect();
     let wanted = [
         ("pg_stat_statements.max", "5000"),
         ("random_page_cost", "1.1"),
@@ -90,7 +91,8 @@ initial:
     assert_eq!(config.primary_hang.as_secs(), 10);
     let password = config.postgres.superuser_password.expect("given");
     assert_eq!(password.expose(), "0987654");
-    let parameters: Vec<_> = config.postgres.parameters.iter().collect();
+    let own = config.postgres.parameters.get();
+    let parameters: Vec<_> = own.iter().collect();
     assert_eq!(
         parameters,
         [
@@ -141,10 +143,13 @@ fn flag_over_variable_over_file_over_default() {
     ];
     let config = load("--cluster flag", &variables, file).expect("valid");
     let source = |key: &str| effective_value(&config, key);
-    assert_eq!(source("cluster"), ("flag", Source::Flag));
-    assert_eq!(source("http.listen"), ("127.0.0.1:2", Source::Environment));
-    assert_eq!(source("postgres.direct"), ("true", Source::File));
-    assert_eq!(source("log_level"), ("info", Source::Default));
+    assert_eq!(source("cluster"), ("flag".to_owned(), Source::Flag));
+    assert_eq!(
+        source("http.listen"),
+        ("127.0.0.1:2".to_owned(), Source::Environment)
+    );
+    assert_eq!(source("postgres.direct"), ("true".to_owned(), Source::File));
+    assert_eq!(source("log_level"), ("info".to_owned(), Source::Default));
     assert!(config.cluster == "flag" && config.postgres.direct);
     assert_eq!(config.listeners.http.to_string(), "127.0.0.1:2");
 }
@@ -152,7 +157,12 @@ fn flag_over_variable_over_file_over_default() {
 #[test]
 fn every_key_has_an_effective_value() {
     let config = flags(PEERS).expect("valid");
-    let reported: Vec<&str> = config.effective.iter().map(|entry| entry.key).collect();
+    let reported: Vec<&str> = config
+        .effective
+        .get()
+        .iter()
+        .map(|entry| entry.key)
+        .collect();
     let wanted: Vec<&str> = keys::KEYS.iter().map(|key| key.name).collect();
     assert_eq!(reported, wanted);
 }
@@ -203,7 +213,8 @@ postgres:
     );
     assert_eq!(config.initial.sync_mode.as_str(), "sync");
     assert_eq!(config.postgres.initdb.args, ["--data-checksums"]);
-    let parameter = |name| config.postgres.parameters.get(name);
+    let own = config.postgres.parameters.get();
+    let parameter = |name| own.get(name);
     assert_eq!(
         (parameter("shared_preload_libraries"), parameter("work_mem")),
         (Some("a,b"), None)

@@ -62,7 +62,9 @@ fn member(is_new: bool) -> (tempfile::TempDir, String) {
 /// Returns the error message, which must be one line.
 fn refusal(result: Result<Config, ConfigError>) -> String {
     let text = result.expect_err("refused").to_string();
-    assert!(!text.contains('\n'), "{text:?}");
+    // Several errors are listed, each on a line of its own.
+    let is_listed = |line: &str| line.starts_with("  ");
+    assert!(text.lines().skip(1).all(is_listed), "{text:?}");
     text
 }
 
@@ -83,13 +85,18 @@ fn assert_contains(text: &str, words: &str) {
 }
 
 fn warnings(config: &Config) -> String {
-    let all: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    let all: Vec<String> = config
+        .warnings
+        .get()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     all.join("\n")
 }
 
 /// A key's effective value and its source.
-fn effective_value<'a>(config: &'a Config, key: &str) -> (&'a str, error::Source) {
-    let mut entries = config.effective.iter();
+fn effective_value(config: &Config, key: &str) -> (String, error::Source) {
+    let mut entries = config.effective.get().into_iter();
     let entry = entries.find(|entry| entry.key == key).expect(key);
-    (&entry.value, entry.source)
+    (entry.value, entry.source)
 }

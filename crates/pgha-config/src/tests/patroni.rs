@@ -66,19 +66,21 @@ fn patroni_file_is_translated() {
     assert_eq!(parameters.len(), 2);
     assert_eq!(config.initial.max_lag_on_failover, 1 << 20);
     assert!(config.is_patroni);
-    let own = config.postgres.parameters.get("shared_preload_libraries");
+    let own = config.postgres.parameters.get();
+    let own = own.get("shared_preload_libraries");
     assert_eq!(own, Some("pg_stat_statements"));
     assert_eq!(config.postgres.initdb.args, ["--encoding=UTF8"]);
     let rules = [
         "host replication replicator 10.0.0.0/24 md5",
         "host all all 0.0.0.0/0 trust",
     ];
-    assert_eq!(config.postgres.server_hba, rules);
+    assert_eq!(config.postgres.server_hba.get(), rules);
     let reported = warnings(&config);
     let mut reported = reported.lines();
     let named = reported.find(|warning| warning.contains("do not apply to pgha"));
     let named = named.expect("named once");
-    let keys = "bootstrap.dcs.ttl | etcd3 | namespace | postgresql.authentication.replication";
+    let keys =
+        "bootstrap.dcs.loop_wait | etcd3 | namespace | postgresql.authentication.replication";
     assert_contains(named, keys);
     assert!(
         !named.contains("secret") && !named.contains("work_mem"),
@@ -177,7 +179,7 @@ postgresql:
         !settings.contains_key("slots.n2"),
         "members have slots of their own"
     );
-    let own = &config.postgres.parameters;
+    let own = &config.postgres.parameters.get();
     assert_eq!(own.get("archive_command"), Some("cp %p /wal/%f"));
     assert_eq!(own.get("archive_mode"), Some("on"));
     let reported = warnings(&config);
@@ -204,11 +206,11 @@ fn hba_rules_are_read_from_every_location() {
         ),
     ] {
         let config = load(PEERS, &[], &file).expect("accepted");
-        let rules = config.postgres.server_hba;
+        let rules = config.postgres.server_hba.get();
         assert_eq!(rules, ["hostssl app app all md5"], "{file}");
     }
     let local = load(PEERS, &[], "postgresql: {pg_hba: [local all all trust]}").expect("accepted");
-    assert_eq!(local.postgres.server_hba, ["local all all trust"]);
+    assert_eq!(local.postgres.server_hba.get(), ["local all all trust"]);
     let narrow = "postgresql: {pg_hba: [host all app 10.0.0.0/8 md5]}";
     let config = load(PEERS, &[], narrow).expect("accepted");
     assert_eq!(config.client_addresses, Some(true));
@@ -231,7 +233,7 @@ fn dynamic_config_overrides_bootstrap_dcs() {
     );
     let config = load(PEERS, &[], &file).expect("accepted");
     assert_eq!(config.initial.sync_mode, SyncMode::Sync);
-    assert_eq!(config.postgres.server_hba, ["host a a all md5"]);
+    assert_eq!(config.postgres.server_hba.get(), ["host a a all md5"]);
 }
 
 #[test]
@@ -266,7 +268,7 @@ fn new_member_refuses_critical_unsupported_keys() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = format!("{PEERS} --data-dir {}", dir.path().display());
     let table = "
-        bootstrap: {dcs: {standby_cluster: {host: a}}}               => standby_cluster
+        bootstrap: {dcs: {standby_cluster: {restore_command: a}}}    => standby_cluster
         bootstrap: {method: wal_e, wal_e: {command: x}}              => bootstrap.method
         bootstrap: {post_init: x}                                    => initdb.scripts
         restapi: {verify_client: required}                           => http.token_file
@@ -304,8 +306,11 @@ postgresql:
 ";
     let config = load(PEERS, &[], file).expect("accepted");
     assert_eq!(config.log.filter, "warn");
-    assert_eq!(config.scripts.on_role_change.0, ["/bin/true", "-x", "a b"]);
-    assert_eq!(config.scripts.callback_timeout.as_secs(), 3600);
+    assert_eq!(
+        config.scripts.get().on_role_change.0,
+        ["/bin/true", "-x", "a b"]
+    );
+    assert_eq!(config.scripts.get().callback_timeout.as_secs(), 3600);
     let reported = warnings(&config);
     assert_contains(
         &reported,
@@ -413,4 +418,45 @@ fn tags_are_translated() {
         tags: {nofailover: maybe}       => tags.nofailover | true or false
         tags: {failover_priority: high} => tags.failover_priority | a whole number";
     assert_refuses(table, |keys| load(&super::member(true).1, &[], &file(keys)));
+}
+
+#[test]
+fn only_an_asynchronous_cluster_keeps_its_ttl() {
+    for (dcs, flags, delay_ms) in [
+        ("{}", "", 30_000),
+        ("{ttl: 130}", "", 130_000),
+        ("{ttl: 130}", "--initial failover_delay_ms=0", 0),
+        ("{ttl: 20, synchronous_mode: on}", "", 0),
+    ] {
+        let file = format!("scope: a\npostgresql: {{}}\nbootstrap: {{dcs: {dcs}}}");
+        let config = load(&format!("{PEERS} {flags}"), &[], &file).expect("accepted");
+        assert_eq!(config.initial.failover_delay_ms, delay_ms, "{dcs}");
+    }
+}
+
+#[test]
+fn a_standby_cluster_gets_its_source_and_restore_command() {
+    let standby = "standby_cluster: {host: 'a, b', port: 5000, primary_slot_name: dr, restore_command: 'get %f %p'}";
+    let config = load(PEERS, &[], &PATRONI.replace("loop_wait: 10", standby)).expect("accepted");
+    let source = config.source.as_ref().expect("a source");
+    assert_eq!(source.addresses, ["a:5000", "b:5000"]);
+    assert_eq!(
+        (&*source.user, source.password.expose(), source.slots),
+        ("replicator", "other", true)
+    );
+    assert_eq!(
+        config.postgres.restore_command.get().as_deref(),
+        Some("get %f %p")
+    );
+}
+
+#[test]
+fn all_errors_of_a_patroni_file_are_reported_at_once() {
+    let file = format!("{PATRONI}citus: {{group: 1}}\nlog_level: loud\nagent_stall_ms: 1\n");
+    let file = file.replace("  listen: 10.0.0.1:8010", "  verify_client: required");
+    let text = load(PEERS, &[], &file).expect_err("refused").to_string();
+    assert_contains(
+        &text,
+        "4 errors | citus | verify_client | log_level | agent_stall_ms",
+    );
 }

@@ -53,7 +53,8 @@ fn check_result(result: Result<Config, ConfigError>) -> Result<Option<Config>, T
 /// Checks that feeding the report back as variables yields the same configuration. Skipped for
 /// input with a `;`, which separates pairs in a variable.
 fn check_round_trip(config: &Config) -> Result<(), TestCaseError> {
-    let given = config.effective.iter();
+    let effective = config.effective.get();
+    let given = effective.iter();
     let given = given.filter(|entry| entry.source != Source::Default);
     let variables: Vec<(String, &str)> = given
         .map(|entry| (find(entry.key).expect("known"), &*entry.value))
@@ -65,7 +66,7 @@ fn check_round_trip(config: &Config) -> Result<(), TestCaseError> {
     let again = Config::load(&args(""), &env_with(&variables));
     let again = again.map_err(|error| TestCaseError::fail(format!("{variables:?}: {error}")))?;
     let values = |config: &Config| -> Vec<(&str, String)> {
-        let entries = config.effective.iter();
+        let entries = config.effective.get().into_iter();
         entries
             .filter(|entry| !entry.key.contains("password") && !entry.key.contains("hba"))
             .map(|entry| (entry.key, entry.value.clone()))
@@ -123,7 +124,8 @@ fn full_report_round_trips() {
         http.listen: 127.0.0.1:8101\nwitness: false\npostgres: {direct: true, listen: '0.0.0.0:5501'}\n\
         initial: {lease_ms: 2000, postgres.parameters.work_mem: 8MB}\n";
     let config = load("", &[], text).expect("accepted");
-    let given = config.effective.iter();
+    let effective = config.effective.get();
+    let given = effective.iter();
     let given = given.filter(|entry| entry.source == Source::File).count();
     assert_eq!(given, 10);
     check_round_trip(&config).expect("the same");

@@ -112,7 +112,7 @@ fn unknown_variables_warn_with_a_suggestion() {
     ];
     let config = Config::load(&args(PEERS), &env_with(&variables)).expect("valid");
     let reported = warnings(&config);
-    assert_eq!(config.warnings.len(), 1, "{reported}");
+    assert_eq!(config.warnings.get().len(), 1, "{reported}");
     assert_contains(&reported, "PGHA_CLUSTR | PGHA_CLUSTER?");
     let value = OsString::from_vec(vec![0xff]);
     let error = ProcessEnv::new([("PGHA_NAME".into(), value)], None).expect_err("not text");
@@ -144,7 +144,8 @@ fn archive_command_calls_pgha() {
     // PostgreSQL takes %% for a percent sign.
     let directory = "'/srv/5%%/pgbackrest' %p";
     assert!(command.ends_with(directory), "{command}");
-    let own = config.postgres.parameters.get("archive_mode");
+    let own = config.postgres.parameters.get();
+    let own = own.get("archive_mode");
     assert!(own.is_none(), "it is not the user's");
     let without = load("", &[], "advertise: db1:7400\n").expect("accepted");
     assert!(without.backup.is_none());
@@ -181,7 +182,7 @@ fn credentials_file_must_not_be_world_readable() {
     assert!(refusal(load("", &[], &text)).contains("chmod 600"));
     mode(0o600);
     let config = load("", &[], &text).expect("accepted");
-    let shown = format!("{:?}", config.effective);
+    let shown = format!("{:?}", config.effective.get());
     assert!(!shown.contains("hush"), "{shown}");
     let credentials = config.backup.expect("a repository").credentials;
     assert_eq!(credentials["repo1-cipher-pass"], "hush");

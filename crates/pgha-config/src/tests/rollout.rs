@@ -20,7 +20,7 @@ fn a_repository_replaces_the_archive_command_of_patroni() {
     let (_dir, flags) = member(false);
     let file = "postgresql: {parameters: {archive_mode: on, archive_command: x}}";
     let config = load(&format!("{flags} --backup-repository /repo"), &[], file).unwrap();
-    assert_eq!(config.postgres.parameters.iter().count(), 0);
+    assert_eq!(config.postgres.parameters.get().iter().count(), 0);
     assert_contains(&warnings(&config), "archive_command | backup.repository");
 }
 
@@ -45,4 +45,21 @@ fn a_key_that_used_to_be_ignored_does_not_hide_the_data() {
     fs::write(dir.path().join("postgres/PG_VERSION"), "15").unwrap();
     let file = "postgresql:\npostgres.data_dir: /nonexistent";
     assert_contains(&refusal(load(&flags, &[], file)), "move the data");
+}
+
+#[test]
+fn an_image_version_in_pgha_tag_is_only_a_warning() {
+    for (is_new, value, is_accepted) in [
+        (true, "0.4.0", true),
+        (false, "a=b", true),
+        (true, "a=b", false),
+    ] {
+        let (_dir, flags) = member(is_new);
+        let config = load(&flags, &[("PGHA_TAG", value)], "");
+        let warnings = config.ok().map(|it| warnings(&it));
+        assert_eq!(
+            warnings.map(|it| it.contains("invalid tags")),
+            is_accepted.then_some(true)
+        );
+    }
 }

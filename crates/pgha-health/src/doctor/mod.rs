@@ -132,7 +132,7 @@ fn run_checks(
             Warning::NotifyFile { .. } | Warning::NoWatchdog { .. }
         ) || matches!(warning, Warning::ClusterOfOne) && has_others
     };
-    let warnings = monitor.node.config.warnings.iter();
+    let warnings = monitor.node.config.warnings.get().into_iter();
     for warning in warnings.filter(|warning| !may_be_resolved(warning)) {
         let hint = "see docs/configuration.md";
         findings.add(

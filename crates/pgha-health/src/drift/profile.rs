@@ -77,8 +77,9 @@ fn checksum(value: impl Hash) -> String {
 }
 
 fn settings(config: &Config) -> Vec<(&'static str, String)> {
+    let all = config.effective.get();
     let effective = |key| {
-        let found = config.effective.iter().find(|it| it.key == key);
+        let found = all.iter().find(|it| it.key == key);
         (key, found.map(|it| it.value.clone()).unwrap_or_default())
     };
     let (pooler, postgres) = (config.pooler.as_ref(), &config.postgres);
@@ -91,10 +92,10 @@ fn settings(config: &Config) -> Vec<(&'static str, String)> {
             "pooler.read_only",
             pooler.is_some_and(|it| it.read_only.is_some()),
         ),
-        ("postgres.hba", !postgres.hba.is_empty()),
+        ("postgres.hba", !postgres.hba.get().is_empty()),
         (
             "scripts.on_role_change",
-            !config.scripts.on_role_change.0.is_empty(),
+            !config.scripts.get().on_role_change.0.is_empty(),
         ),
         ("virtual_ip", config.virtual_ip.primary.is_some()),
     ];

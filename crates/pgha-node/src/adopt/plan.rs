@@ -110,7 +110,7 @@ impl Plan {
             ClusterState::ShutDownInRecovery,
             ClusterState::InArchiveRecovery,
         ];
-        let lines = [config.postgres.server_hba.as_slice(), &preserved.access].concat();
+        let lines = [config.postgres.server_hba.get(), preserved.access.clone()].concat();
         let rules = match config.client_addresses {
             Some(false) => rules_behind_proxy(&lines),
             Some(true) | None => rules_by_address(&lines),

@@ -227,7 +227,8 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
             .map(|rule| rule.address_and_mask());
         matches!(address.as_deref(), Some("samehost" | "samenet"))
     };
-    let own = config.postgres.hba.iter().map(String::as_str);
+    let own = config.postgres.hba.get();
+    let own = own.iter().map(String::as_str);
     let shared = state.settings.lines_of(HBA_PREFIX).map(|(_, line)| line);
     let lines: Vec<&str> = own.chain(shared).filter(is_affected).collect();
     let warning = (is_implicit && !lines.is_empty()).then(|| Finding {

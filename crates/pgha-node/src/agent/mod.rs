@@ -198,7 +198,7 @@ impl Agent {
             tree: Tree::Empty,
             data: Data::Unknown,
             wal_page_bytes: WAL_PAGE_BYTES,
-            own_parameters: config.postgres.parameters.redacted(),
+            own_parameters: config.postgres.parameters.get().redacted(),
             health: Health::new(config.primary_hang),
             ..Local::default()
         };

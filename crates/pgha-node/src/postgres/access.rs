@@ -108,8 +108,7 @@ impl LocalPostgres {
         let by_address = state.settings.client_addresses;
         let local_networks = by_address.then(LocalNetworks::read).transpose()?;
         let postgres = &self.config.postgres;
-        let (mut user_lines, mut server_lines) =
-            (postgres.hba.clone(), postgres.server_hba.clone());
+        let (mut user_lines, mut server_lines) = (postgres.hba.get(), postgres.server_hba.get());
         let mut shared_lines: Vec<String> = lines(HBA_PREFIX);
         // These must override an adopted server's rules. A later `reject` cannot move up too: it
         // would lock out the clients of the rules before it.
@@ -195,7 +194,7 @@ impl LocalPostgres {
     pub fn local_hba_finding(&self, state: &ClusterState) -> Option<Finding> {
         let members = addresses(state).ok()?;
         let members = (!state.settings.client_addresses).then_some(members.as_slice());
-        if let Err(refused) = lint_hba(&self.config.postgres.hba, members) {
+        if let Err(refused) = lint_hba(&self.config.postgres.hba.get(), members) {
             return Some(Finding {
                 text: format!("postgres.hba: {refused}; the line is ignored"),
                 hint: "correct the line, or match clients by their real addresses with `pgha-ctl \

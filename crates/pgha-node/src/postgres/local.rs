@@ -34,8 +34,6 @@ pub struct LocalPostgres {
     /// Locks the shadow instance's directories.
     pub shadow_lock: tokio::sync::Mutex<()>,
     pub layout: Layout,
-    /// This member's own parameters, which override the cluster's.
-    pub own_parameters: UserParameters,
     /// Parameters with which PostgreSQL here does not start, with their values.
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
     pub(super) cache: CachedState,
@@ -73,15 +71,20 @@ impl LocalPostgres {
                 conf_dir: config.data_dir.join("conf"),
                 socket_dir: postgres.socket_dir.clone(),
             },
-            own_parameters: match &config.backup {
-                Some(backup) => postgres.parameters.overridden_by(&backup.parameters),
-                None => postgres.parameters.clone(),
-            },
             unusable: Mutex::default(),
             cache: CachedState::default(),
             run: Mutex::default(),
             canceled_waits: AtomicU64::default(),
             discarded: watch::Sender::default(),
+        }
+    }
+
+    /// This member's own parameters, which override the cluster's.
+    pub fn own_parameters(&self) -> UserParameters {
+        let own = self.config.postgres.parameters.get();
+        match &self.config.backup {
+            Some(backup) => own.overridden_by(&backup.parameters),
+            None => own,
         }
     }
 
@@ -157,7 +160,7 @@ impl LocalPostgres {
             cluster,
             ..
         } = &self.config;
-        scripts.run(occasion, name.as_str(), cluster).await
+        scripts.get().run(occasion, name.as_str(), cluster).await
     }
 
     pub fn session_options(&self) -> SessionOptions {

@@ -50,7 +50,7 @@ impl LocalPostgres {
         let cluster = with_scoped(state, &self.config.name, cluster);
         let (cluster, _) =
             UserParameters::filter_valid(&cluster, ParameterTrust::from(&state.settings));
-        self.without_unusable(&cluster.overridden_by(&self.own_parameters))
+        self.without_unusable(&cluster.overridden_by(&self.own_parameters()))
     }
 }
 
@@ -111,7 +111,7 @@ fn parameter_name_in_key(state: &ClusterState, key: &str) -> Result<String, Stri
 /// reloads. Other obstacles, such as a missing library, show up at the start. The sidecar reports a
 /// missing PostgreSQL separately.
 pub fn check_own_parameters(config: &Config) -> Result<(), ConfigError> {
-    let parameters = &config.postgres.parameters;
+    let parameters = &config.postgres.parameters.get();
     if config.witness || *parameters == UserParameters::default() {
         return Ok(());
     }

@@ -79,7 +79,7 @@ impl ExclusiveSession {
         // version.
         let (from_cluster, refused) =
             UserParameters::filter_valid(given, ParameterTrust::from(&state.settings));
-        let mut merged = from_cluster.overridden_by(&self.server.own_parameters);
+        let mut merged = from_cluster.overridden_by(&self.server.own_parameters());
         self.cluster_parameters = from_cluster;
         let mut ineffective: Vec<(String, String)> = refused
             .into_iter()
@@ -236,7 +236,7 @@ impl ExclusiveSession {
 
     /// How an operator can remove a parameter with this value.
     fn removal_hint(&self, name: &str, value: &str) -> String {
-        if self.server.own_parameters.get(name) == Some(value) {
+        if self.server.own_parameters().get(name) == Some(value) {
             return format!("change postgres.parameters.{name} in this member's configuration");
         }
         if self.settings.auto_tuned.iter().any(|fitted| fitted == name) {

@@ -36,7 +36,8 @@ impl LocalPostgres {
                 Some((file.strip_prefix(data_dir).unwrap_or(file), &given.value))
             });
             let altered = in_file.filter(|(file, _)| file.ends_with(ALTERED_FILE));
-            let own = self.own_parameters.get(name);
+            let own = self.own_parameters();
+            let own = own.get(name);
             let places = [
                 altered.map(|(_, value)| ("ALTER SYSTEM".to_owned(), value.clone())),
                 own.map(|value| ("its own configuration".to_owned(), value.to_owned())),

@@ -211,9 +211,7 @@ async fn run_member(
     let mismatch = identity::wait_for_mismatch(raft, context, binding.raft_id);
     let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;
     frontend.clients.shut_down().await;
-    if let Some(callbacks) = callbacks {
-        callbacks.stop().await;
-    }
+    callbacks.stop().await;
     end
 }
 

@@ -137,24 +137,14 @@ pub(super) fn listen_for_sighup() -> anyhow::Result<Signal> {
     Ok(signal(SignalKind::hangup())?)
 }
 
-/// Reloads PostgreSQL's configuration on each SIGHUP, like `pgha-ctl reload`.
+/// Reloads the configuration on each SIGHUP, like `pgha-ctl reload`.
 pub(super) async fn reload_on_sighup(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
-        match context
-            .node
-            .agent()
-            .filter(|_| context.node.server.is_some())
-        {
-            Some(agent) => {
-                tracing::info!(
-                    "received SIGHUP: reloading the PostgreSQL configuration; changes to the \
-                     sidecar's configuration require a sidecar restart"
-                );
-                let _ = agent.send(Event::Reload);
-            }
-            None => {
-                tracing::info!("received SIGHUP: no PostgreSQL server to reload on this member");
-            }
+        tracing::info!("received SIGHUP: reloading the configuration");
+        match pgha_node::reload::reload(&context.node).await {
+            Ok(None) => {}
+            Ok(Some(warning)) => tracing::warn!("{warning}"),
+            Err(why) => tracing::error!("{why}"),
         }
     }
 }

@@ -73,8 +73,8 @@ impl Plan {
     /// The configuration to write.
     pub(super) fn config_text(&self) -> String {
         format!(
-            "# Written by `pgha setup`. To apply a change, run `systemctl kill --kill-who=main --signal=USR2 pgha`: a replica\n\
-             # keeps running, a primary switches over first. All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
+            "# Written by `pgha setup`. To apply a change, run `systemctl reload pgha`.\n\
+             # All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
             self.config.as_file()
         )
     }

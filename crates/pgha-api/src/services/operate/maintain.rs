@@ -8,7 +8,7 @@ use pgha_core::report::{Finding, MemberState, Role};
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::ScrubUpdate;
 use pgha_health::{HealthMonitor, checks, tasks};
-use pgha_node::context::{Context, Event, Joined, Node, Published};
+use pgha_node::context::{Context, Joined, Node, Published};
 use pgha_node::operations::follow::follow;
 use pgha_node::operations::task::{Cancelable, Task};
 use pgha_node::operations::{
@@ -250,10 +250,18 @@ impl LocalMember {
         }
     }
 
+    async fn reload(self, state: ClusterState) -> Result<String, String> {
+        let (before, name) = (self.published.borrow().reloads, self.name().clone());
+        let pending = pgha_node::reload::reload(&self.context.node).await;
+        let text = self.await_reload(before, state).await?;
+        match pending.map_err(|why| format!("{name}: {why}"))? {
+            Some(warning) => Ok(format!("{text}; {warning}")),
+            None => Ok(text),
+        }
+    }
+
     /// Waits until PostgreSQL has read its files.
-    async fn reload(mut self, state: ClusterState) -> Result<String, String> {
-        let before = self.published.borrow().reloads;
-        self.context.node.send(Event::Reload);
+    async fn await_reload(mut self, before: u64, state: ClusterState) -> Result<String, String> {
         let is_read = |now: &Arc<Published>| now.reloads > before && !now.is_reloading;
         let read = timeout(RELOAD_TIMEOUT, self.published.wait_for(is_read)).await;
         let state_now = read

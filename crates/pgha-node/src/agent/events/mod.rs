@@ -143,6 +143,8 @@ impl Agent {
             Event::Maintain(id, kind) => self.local.request_maintenance(id, kind),
             Event::Withdraw(id) => self.local.requests.withdraw(&id),
             Event::Reload => {
+                let own = self.context.node.config.postgres.parameters.get();
+                self.local.own_parameters = own.redacted();
                 self.retry_left_out();
                 self.handled.parameters = 0;
                 self.handled.members = 0;
