@@ -154,7 +154,7 @@ reasons! {
     /// A restart to install copies of logical slots.
     TakesSlots => "takes_slots", "PostgreSQL is restarting to load a copy of a logical replication slot";
     /// The cluster is paused.
-    Paused => "paused", "PostgreSQL exited and is not restarted because the cluster is paused: run `pgha-ctl restart NAME` for a replica, `pgha-ctl failover --to NAME` for a primary, or `pgha-ctl resume`";
+    Paused => "paused", "PostgreSQL exited and is not restarted because the cluster is paused: run `pgha-ctl start NAME` or `pgha-ctl resume`";
     /// Shutting down.
     ShuttingDown => "shutting_down", "pgha is shutting down";
 }

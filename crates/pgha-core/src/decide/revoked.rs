@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::elect::{self, TARGET_TIMEOUT};
 use super::local::{JobKind, StopMode};
+use super::maintenance::leave_stopped_while_paused;
 use super::wal_position::served_record;
 use super::{
     Action, Data, Decision, Input, Tree, begin_job, delay, refuse_data, start_standby, stop,
@@ -45,6 +46,7 @@ pub(super) fn reconcile(input: &Input<'_>, revoked: &Revoked, decision: &mut Dec
             decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded);
         }
         Tree::Empty if wait_for_restart(input, revoked, decision) => {}
+        Tree::Empty if leave_stopped_while_paused(input, decision) => {}
         Tree::Empty => start_standby(input, None, decision),
         Tree::Standby { .. } if elect::fetch_if_requested(input, revoked, decision) => {}
         Tree::Standby { .. } => detach_and_read_end(input, decision),
@@ -60,6 +62,7 @@ pub(super) fn prepare_for_revoke(input: &Input<'_>, decision: &mut Decision) {
         return;
     }
     match (&input.local.data, &input.local.tree) {
+        (Data::Cluster(_), Tree::Empty) if leave_stopped_while_paused(input, decision) => {}
         (Data::Cluster(_), Tree::Empty) => start_standby(input, None, decision),
         (Data::Cluster(_), Tree::Standby { .. }) => detach_and_read_end(input, decision),
         (

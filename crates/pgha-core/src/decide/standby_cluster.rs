@@ -8,8 +8,7 @@ use super::declared_slots::drop_standby_cluster_slots;
 use super::divergence::wait_for_operator;
 use super::follow::{is_cycle, is_end_inspected, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
-use super::maintenance::restart_if_requested;
-use super::maintenance::restart_replaced;
+use super::maintenance::{leave_stopped_while_paused, restart_if_requested, restart_replaced};
 use super::reports::Reports;
 use super::revoked::{detach_and_read_end, restart_with_higher_settings};
 use super::{
@@ -57,6 +56,7 @@ pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision
             Tree::Primary { .. } => {
                 decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded);
             }
+            Tree::Empty if leave_stopped_while_paused(input, decision) => {}
             Tree::Empty => reconcile_stopped(input, source, decision),
             Tree::Standby { .. } => reconcile_running(input, source, decision),
         },

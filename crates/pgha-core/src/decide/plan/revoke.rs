@@ -24,8 +24,8 @@ pub(super) fn revoke_cause(
         let restarted = has_restarted(reports, record);
         if !restarted && reports.released(record.epoch).is_some() {
             let text = format!(
-                "PostgreSQL on {0} stopped while the cluster is paused: run `pgha-ctl failover \
-                 --to {0}` to restart it, or `pgha-ctl resume` to allow a failover",
+                "PostgreSQL on {0} stopped while the cluster is paused: run `pgha-ctl start \
+                 {0}` to restart it, or `pgha-ctl resume` to allow a failover",
                 record.node
             );
             decision.why.cluster = Some((Reason::Paused, text));

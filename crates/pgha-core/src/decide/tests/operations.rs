@@ -308,6 +308,21 @@ fn starting_the_primary_of_a_paused_cluster_begins_an_election() {
     assert!(matches!(proposal(&scene), Some(Command::Revoke(_))));
 }
 
+#[test]
+fn an_election_in_a_paused_cluster_starts_no_server_that_was_stopped_manually() {
+    let mut scene = cluster();
+    scene.revoke(Cause::Switchover);
+    (scene.local.tree, scene.local.left_stopped) = (Tree::Empty, true);
+    for is_paused in [true, false] {
+        scene.state.paused = is_paused;
+        let actions = scene.decide().actions;
+        let starts = actions
+            .iter()
+            .any(|it| matches!(it, Action::StartStandby { .. }));
+        assert_eq!(starts, !is_paused, "{actions:?}");
+    }
+}
+
 fn with_slot() -> Scene {
     let mut scene = cluster();
     scene.evidence(2).needed_slots.insert("cdc".to_owned());
