@@ -81,6 +81,38 @@ impl View<'_> {
         Ok(())
     }
 
+    /// Refuses a failover without data loss that the election would refuse only after it has fenced a
+    /// serving primary.
+    pub fn check_failover_lag(&self, target: &MemberReport) -> Result<(), Obstacle> {
+        let Ok(primary) = self.serving_primary() else {
+            return Ok(());
+        };
+        // With synchronous standbys, the primary's own WAL may be unconfirmed, and theirs may not be lost.
+        let is_guaranteed = self.state.guaranteed_sets().is_some();
+        let others = self.reports.iter().filter(|it| {
+            it.timeline == Some(primary.timeline) && !(is_guaranteed && it.name == primary.node)
+        });
+        let end = others.filter_map(|it| it.received).max();
+        let Some((own, end)) = target.received.zip(end) else {
+            return Ok(());
+        };
+        // Reports are up to a second apart.
+        let lag = own.bytes_behind(end).min(target.lag.unwrap_or(u64::MAX));
+        let max = match is_guaranteed && target.state != MemberState::Streaming {
+            true => 0,
+            false => self.state.settings.max_lag_on_failover,
+        };
+        if lag <= max {
+            return Ok(());
+        }
+        let text = format!(
+            "{} lacks {lag} bytes of WAL, so {} stays primary: wait until it has caught up, or add \
+             --allow-data-loss",
+            target.name, primary.node
+        );
+        Err(Obstacle::new(RefusalCode::LagTooHigh, text))
+    }
+
     /// The member that is cloning `target`, if any.
     fn member_cloning_from(&self, target: &MemberName) -> Option<&MemberName> {
         let is_cloning = |name: &&MemberName| {

@@ -133,12 +133,12 @@ pub(super) async fn fail_over(
     let target = MemberName(request.to);
     // The election would refuse this target, but only after revoking the epoch of a possibly
     // healthy primary.
-    if let Some(why) = reports
-        .view(state)
-        .check_target(&target)
-        .map_err(Refused::from)?
-        .promotion_blocker()
-    {
+    let view = reports.view(state);
+    let report = view.check_target(&target).map_err(Refused::from)?;
+    if !request.allow_data_loss {
+        view.check_failover_lag(report).map_err(Refused::from)?;
+    }
+    if let Some(why) = report.promotion_blocker() {
         let text = format!("{target} cannot be promoted because {why}");
         return Err(Refused::because(RefusalCode::NotEligible, text).into());
     }
