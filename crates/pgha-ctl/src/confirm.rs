@@ -19,6 +19,11 @@ impl Permission {
         Self::decide(yes, std::io::stdin().is_terminal())
     }
 
+    /// Asks only on a terminal, for a command that released scripts run without `--yes`.
+    pub(crate) fn unless_unattended(yes: bool) -> Self {
+        Self::from_flag(yes).unwrap_or(Self::Given)
+    }
+
     fn decide(yes: bool, terminal: bool) -> Result<Self> {
         match (yes, terminal) {
             (true, _) => Ok(Self::Given),

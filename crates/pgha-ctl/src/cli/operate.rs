@@ -79,8 +79,14 @@ pub(crate) struct NameArgs {
 /// Arguments of `drain`.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
+    /// Member name.
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Do not prompt before a switchover. Without a terminal, there is no prompt either.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
-    pub(crate) member: NameArgs,
+    pub(crate) dry: DryRun,
     #[command(flatten)]
     pub(crate) slots: SlotLoss,
 }

@@ -151,22 +151,20 @@ async fn stop_or_start(
 }
 
 /// Excludes the member from reads and elections.
-pub(crate) async fn drain(
-    session: &Session,
-    DrainArgs {
-        member: args,
-        slots,
-    }: DrainArgs,
-) -> Result {
+pub(crate) async fn drain(session: &Session, args: DrainArgs) -> Result {
     let contact = session.contact().await?;
     change::require_operations(&contact, "`drain`")?;
     if contact.status.primary.as_ref() == Some(&args.name) {
         change::warn_before_handover(&contact, None).await;
+        Permission::unless_unattended(args.yes || args.dry.dry_run).obtain(&format!(
+            "{} is the primary. Switch over to the best replica, then drain it?",
+            args.name
+        ))?;
         if contact.records_operations() && !args.dry.dry_run {
             let drained = change::hand_over(
                 session,
                 contact,
-                Handover::Drain(slots),
+                Handover::Drain(args.slots),
                 &WAIT_FOR_COMPLETION,
             );
             return print(session, drained.await?);
@@ -178,7 +176,7 @@ pub(crate) async fn drain(
         args.name,
         Wanted::Drain,
         "would be drained",
-        slots,
+        args.slots,
         args.dry,
     )
     .await
