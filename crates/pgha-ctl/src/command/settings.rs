@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use pgha_core::settings::SLOT_PREFIX;
 use pgha_core::settings::display_value;
 use pgha_proto::json::outcome::{SettingsChange, SettingsEntry, Trial};
 use pgha_proto::v1;
@@ -222,6 +223,17 @@ fn format_result(before: &Settings, after: &Settings, change: &SettingsEdit) -> 
     for (key, _) in change.items() {
         let (old, new) = (format_setting(before, key), format_setting(after, key));
         let _ = writeln!(text, "  {key}: {old} -> {new}");
+        // Its consumer may only be disconnected, and a dropped slot cannot be brought back.
+        let undeclared = key
+            .strip_prefix(SLOT_PREFIX)
+            .filter(|_| before.values.contains_key(key));
+        if let Some(slot) = undeclared.filter(|_| !after.values.contains_key(key)) {
+            let _ = writeln!(
+                text,
+                "slot {slot} stays on the primary and retains WAL; once its consumer is gone, run:\n  \
+                 pgha-ctl psql -c \"SELECT pg_drop_replication_slot('{slot}')\""
+            );
+        }
     }
     text.push_str(&format_pending(after));
     text
