@@ -145,6 +145,7 @@ fn describe_upgrade_step(step: &UpgradeStep) -> String {
             format!("the twins of PostgreSQL {to} are the cluster's data")
         }
         UpgradeStep::Rollback { .. } => "the former version is to take over again".to_owned(),
+        UpgradeStep::Proceed { .. } => "the deferred cutover may happen".to_owned(),
         UpgradeStep::Accept { .. } => "the new version is accepted".to_owned(),
         UpgradeStep::Stay { why, .. } => format!("the way back is not taken: {why}"),
         UpgradeStep::End { why, .. } => format!("the twins are given up: {why}"),

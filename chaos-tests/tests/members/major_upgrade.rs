@@ -329,6 +329,30 @@ async fn cutover_and_rollback_lose_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deferred_cutover_happens_on_request() -> anyhow::Result<()> {
+    let Some(cluster) = start_single("a_deferred_cutover_happens_on_request", 14, 15).await? else {
+        return Ok(());
+    };
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    port.run("CREATE TABLE notes (i int PRIMARY KEY)").await?;
+    expect(
+        &ctl,
+        &["--to", "15", "--defer-cutover"],
+        0,
+        &["upgrade postgres cutover"],
+    )
+    .await?;
+    port.run("INSERT INTO notes VALUES (1)").await?;
+    until_prints(&ctl, &["status"], &["the cutover waits for"]).await?;
+    ensure!(port.value::<i32>(VERSION).await? == 14);
+    expect(&ctl, &["cutover"], 0, &[]).await?;
+    ensure!(port.value::<i32>(VERSION).await? == 15);
+    ensure!(port.value::<i64>("SELECT count(*) FROM notes").await? == 1);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_aborts_the_upgrade_and_cleans_up() -> anyhow::Result<()> {
     let Some(from) = bin_dir("a_failover_aborts_the_upgrade_and_cleans_up", 14) else {
         return Ok(());
@@ -342,9 +366,8 @@ async fn a_failover_aborts_the_upgrade_and_cleans_up() -> anyhow::Result<()> {
         .context("two others")?;
     let port = cluster.read_write(&third)?;
     port.run("CREATE TABLE keyless (n bigint)").await?;
-    request_stage(&ctl, &["--to", "15", "--on", &subscriber], "preparing").await?;
-    // There is no cutover while the cluster is paused.
-    ctl.run_ok(&["pause"]).await?;
+    let begin = ["--to", "15", "--on", &subscriber, "--defer-cutover"];
+    request_stage(&ctl, &begin, "preparing").await?;
     until_prints(&ctl, &["upgrade", "postgres"], &["upgrading the clone"]).await?;
     cluster.member_mut(&subscriber)?.kill(Component::Sidecar)?;
     cluster.member_mut(&subscriber)?.start()?;
@@ -356,7 +379,6 @@ async fn a_failover_aborts_the_upgrade_and_cleans_up() -> anyhow::Result<()> {
     .await?;
 
     cluster.member_mut(&primary)?.kill(Component::Node)?;
-    ctl.run_ok(&["resume"]).await?;
     cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(

@@ -46,6 +46,9 @@ pub struct Upgrade {
     /// Only the subscriber builds a shadow, and there is no cutover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,
+    /// There is no cutover before [`UpgradeStep::Proceed`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deferred: bool,
     /// The catalog differences that do not stop a cutover, in either direction.
     #[serde(default, skip_serializing_if = "AcceptedDifferences::is_empty")]
     pub accepted: AcceptedDifferences,
@@ -290,9 +293,17 @@ pub enum UpgradeStep {
         /// See [`Upgrade::rehearsal`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         rehearsal: bool,
+        /// See [`Upgrade::deferred`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        deferred: bool,
         /// See [`Upgrade::accepted`].
         #[serde(default, skip_serializing_if = "AcceptedDifferences::is_empty")]
         accepted: AcceptedDifferences,
+    },
+    /// An operator requests the deferred cutover.
+    Proceed {
+        /// See [`Upgrade::index`].
+        index: u64,
     },
     /// The shadows are ready, so the primary is asked to stop for the cutover.
     #[serde(rename = "switch")]
@@ -363,6 +374,7 @@ impl UpgradeStep {
     /// The lowest feature level that understands it.
     pub fn level(&self) -> Level {
         match self {
+            Self::Begin { deferred: true, .. } | Self::Proceed { .. } => Level::V0_6,
             Self::Begin { accepted, .. } | Self::Rollback { accepted, .. }
                 if !accepted.is_empty() =>
             {

@@ -46,6 +46,7 @@ fn resolve_step(
                 rehearsal: false,
                 ..
             }) | Wanted::Back(_)
+                | Wanted::Cutover(_)
         )
     {
         return Err("the cluster is paused: run `pgha-ctl resume` first".into());
@@ -71,6 +72,10 @@ fn resolve_step(
         ..
     } = *upgrade;
     match (wanted, &upgrade.stage, upgrade.former.is_some()) {
+        (Wanted::Cutover(_), ..) if upgrade.deferred => Ok(UpgradeStep::Proceed { index }),
+        (Wanted::Cutover(_), ..) => {
+            Err("no cutover is deferred: see `pgha-ctl upgrade postgres`".into())
+        }
         (Wanted::Back(_), Stage::Switched, true) => Ok(UpgradeStep::Rollback {
             index,
             rows: is_current.then_some(rows),
@@ -179,6 +184,7 @@ fn begin(
         in_place: wanted.in_place,
         rows: (!wanted.in_place && !wanted.rehearsal).then_some(rows),
         rehearsal: wanted.rehearsal,
+        deferred: wanted.deferred,
         accepted,
     })
 }

@@ -65,15 +65,15 @@ pub(crate) fn shadow_state(
     }
 }
 
-/// The comparison request that the subscriber has to answer. Comparing during a pause is useless,
-/// because resuming renews the request.
+/// The comparison request that the subscriber has to answer. Comparing while the cutover has to
+/// wait is useless, because the end of the wait renews the request.
 pub(crate) fn open_request(
     upgrade: &Upgrade,
     is_paused: bool,
     answered: Option<u64>,
 ) -> Option<ComparisonRequest> {
-    let is_due =
-        upgrade.stage == Stage::Switching || upgrade.stage == Stage::Preparing && !is_paused;
+    let waits = is_paused || upgrade.deferred;
+    let is_due = upgrade.stage == Stage::Switching || upgrade.stage == Stage::Preparing && !waits;
     upgrade
         .comparison
         .filter(|it| is_due && Some(it.index) != answered)
@@ -195,6 +195,7 @@ mod tests {
                     rows: RowCheck::DEFAULT,
                 }),
                 rehearsal: false,
+                deferred: false,
                 accepted: pgha_core::major_upgrade::AcceptedDifferences::default(),
             };
             open_request(&upgrade, is_paused, answered).is_some()

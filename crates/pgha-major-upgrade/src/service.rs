@@ -52,6 +52,7 @@ async fn register_rehearsal(
         lead: Some(node.config.name.to_string()),
         in_place: false,
         rehearsal: true,
+        deferred: false,
     };
     let step = Some(v1::upgrade_postgres::Step::Begin(begin));
     let request = v1::OrderRequest {

@@ -94,6 +94,13 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
                 "PostgreSQL {serves} is live; {subscriber} is rehearsing the upgrade to PostgreSQL {other}"
             ),
         ),
+        (Stage::Preparing, _) if upgrade.deferred => (
+            "preparing",
+            format!(
+                "PostgreSQL {serves} is live; to cut over to PostgreSQL {other} on {subscriber}, run \
+                 `pgha-ctl upgrade postgres cutover`"
+            ),
+        ),
         (Stage::Preparing, is_rollback) => (
             if is_rollback {
                 "returning"

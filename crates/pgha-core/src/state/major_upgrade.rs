@@ -76,6 +76,7 @@ impl ClusterState {
                 in_place,
                 rows,
                 rehearsal,
+                deferred,
                 accepted,
             } => {
                 self.expect_epoch(*epoch)?;
@@ -95,7 +96,16 @@ impl ClusterState {
                     former: None,
                     comparison: rows.map(request),
                     rehearsal: *rehearsal,
+                    deferred: *deferred,
                     accepted: accepted.clone(),
+                }
+            }
+            UpgradeStep::Proceed { index } => {
+                let upgrade = self.expect_upgrade(*index, |it| it.deferred && it.is_live())?;
+                Upgrade {
+                    deferred: false,
+                    comparison: upgrade.comparison.map(|it| request(it.rows)),
+                    ..upgrade
                 }
             }
             UpgradeStep::Cutover {
@@ -104,7 +114,8 @@ impl ClusterState {
                 deadline_ms,
                 ..
             } => {
-                let is_due = |it: &Upgrade| it.stage == Stage::Preparing && !it.rehearsal;
+                let is_due =
+                    |it: &Upgrade| it.stage == Stage::Preparing && !it.rehearsal && !it.deferred;
                 let upgrade = self.expect_upgrade(*index, is_due)?;
                 // Without a cutover proof the same primary continues, because only it has the
                 // slots.
@@ -272,7 +283,11 @@ impl ClusterState {
         let is_request = |it: &&Operation| {
             matches!(
                 it.change,
-                Change::Upgrade(UpgradeStep::Begin { .. } | UpgradeStep::Rollback { .. })
+                Change::Upgrade(
+                    UpgradeStep::Begin { .. }
+                        | UpgradeStep::Proceed { .. }
+                        | UpgradeStep::Rollback { .. }
+                )
             )
         };
         let requested = self
@@ -307,6 +322,7 @@ impl ClusterState {
             former: (!is_last).then_some(former),
             comparison: None,
             rehearsal: false,
+            deferred: false,
             accepted: upgrade.accepted,
         })
     }

@@ -208,6 +208,11 @@ pub(super) fn await_upgrade(view: &View<'_>, wanted: Option<u32>) -> Checked {
             Ok(_) => finish(format!("PostgreSQL {major} is live")),
             Err(_) => election(view)?,
         },
+        (Some(_), Some(Stage::Preparing)) if view.state.upgrade.iter().any(|it| it.deferred) => {
+            Progress::Working(
+                "the cutover waits for `pgha-ctl upgrade postgres cutover`".to_owned(),
+            )
+        }
         (None, Some(_)) | (Some(_), Some(Stage::Preparing | Stage::Switching)) => {
             Progress::Working("see `pgha-ctl upgrade postgres` for the progress".to_owned())
         }

@@ -54,6 +54,9 @@ pub(crate) struct PostgresArgs {
     /// possible. With --minor: restart without a switchover.
     #[arg(long, requires = "target")]
     pub(crate) in_place: bool,
+    /// Build the shadow instances now, and leave the cutover to `upgrade postgres cutover`.
+    #[arg(long, requires = "to", conflicts_with = "rehearse")]
+    pub(crate) defer_cutover: bool,
     /// Member that converts the data and becomes primary [default: a replica].
     #[arg(long, value_name = "NAME", requires = "to")]
     pub(crate) on: Option<String>,
@@ -86,6 +89,8 @@ pub(crate) struct PostgresArgs {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum PostgresCommand {
+    /// Compare the versions and cut over, after --defer-cutover.
+    Cutover,
     /// Roll back to the old major version.
     ///
     /// Keeps all data written since the upgrade.

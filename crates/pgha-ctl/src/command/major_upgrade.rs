@@ -52,14 +52,14 @@ pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
     match (args.to, args.word) {
         (_, None) if args.minor => super::minor_upgrade::run(session, &args).await,
         (_, Some(_)) if args.minor => Err(CtlError::Usage(
-            "--minor cannot be used with back, compare, accept or cancel".to_owned(),
+            "--minor cannot be used with cutover, back, compare, accept or cancel".to_owned(),
         )),
         (None, None) => session.print(&state(session).await?, text::state),
         (Some(to), None) if args.rehearse => rehearse(session, to, &args).await,
         (Some(to), None) => upgrade(session, to, args).await,
         (None, Some(command)) => run_subcommand(session, command, &args).await,
         (Some(_), Some(_)) => Err(CtlError::Usage(
-            "--to starts a new upgrade and cannot be used with back, compare, accept or cancel"
+            "--to starts a new upgrade and cannot be used with cutover, back, compare, accept or cancel"
                 .to_owned(),
         )),
     }
@@ -226,7 +226,12 @@ async fn rehearse(session: &Session, to: u32, args: &PostgresArgs) -> Result {
 
 async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
-    if session.contact().await?.status.feature_level < Some(Level::V0_4.0) {
+    let level = session.contact().await?.status.feature_level;
+    if args.defer_cutover && level < Some(Level::V0_6.0) {
+        let why = "--defer-cutover needs pgha 0.6 on all members: see `pgha-ctl upgrade --check`";
+        return Err(CtlError::Refused(why.to_owned()));
+    }
+    if level < Some(Level::V0_4.0) {
         note(
             "warning: pgha 0.3 does not compare the data of the old and new PostgreSQL versions: \
              upgrade pgha on all members first",
@@ -244,6 +249,7 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         to,
         lead: args.on.clone(),
         rehearsal: false,
+        deferred: args.defer_cutover,
         in_place: args.in_place,
     });
     submit_step(session, begin.clone(), &args, true).await?;
@@ -281,6 +287,7 @@ async fn run_subcommand(
 ) -> Result {
     let step = match command {
         PostgresCommand::Compare { .. } => return compare(session, args).await,
+        PostgresCommand::Cutover => Step::Cutover(v1::Nothing {}),
         PostgresCommand::Back { .. } => Step::Back(v1::Nothing {}),
         PostgresCommand::Accept => Step::Accept(v1::Nothing {}),
         PostgresCommand::Cancel => Step::Cancel(v1::Nothing {}),
@@ -295,18 +302,24 @@ async fn run_subcommand(
         now.major.unwrap_or_default(),
         now.other_major.unwrap_or_default(),
     );
-    let is_rollback = matches!(command, PostgresCommand::Back { .. });
-    permission.obtain(&match is_rollback {
-        true => format!(
+    permission.obtain(&match command {
+        PostgresCommand::Cutover => format!(
+            "Cut over to PostgreSQL {other} once the versions have been compared? Sessions have to reconnect."
+        ),
+        PostgresCommand::Back { .. } => format!(
             "Roll back to PostgreSQL {other}, keeping all changes made since the upgrade? The \
              PostgreSQL {current} data will be deleted."
         ),
-        false => format!(
+        _ => format!(
             "Keep PostgreSQL {current}? The PostgreSQL {other} data will be deleted, and rollback \
              will no longer be possible."
         ),
     })?;
-    let outcome = submit_and_follow(session, step, is_rollback.then_some(other), args);
+    let changes = matches!(
+        command,
+        PostgresCommand::Cutover | PostgresCommand::Back { .. }
+    );
+    let outcome = submit_and_follow(session, step, changes.then_some(other), args);
     session
         .await_operation("this step of the upgrade", outcome)
         .await
@@ -331,6 +344,9 @@ async fn submit_and_follow(
     let final_state = loop {
         match state(session).await {
             Ok(now) if now.index > before && is_settled(&now) => break now,
+            Ok(now) if now.index > before && args.defer_cutover && is_prepared(&now) => {
+                return print_done(session, now.text);
+            }
             Ok(now) => {
                 last_reply_at = Instant::now();
                 now.twins
@@ -374,6 +390,10 @@ fn is_settled(state: &v1::UpgradeState) -> bool {
     let follows = shadows
         .any(|shadow| Some(&shadow.member) == state.lead.as_ref() && shadow.state != "building");
     state.stage == "none" || state.stage == "switched" && state.way_back && follows
+}
+
+fn is_prepared(state: &v1::UpgradeState) -> bool {
+    state.stage == "preparing" && state.twins.iter().all(|it| it.state == "following")
 }
 
 /// What was shown last of each member, and when.

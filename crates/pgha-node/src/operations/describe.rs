@@ -140,6 +140,7 @@ fn upgrade_step(step: &UpgradeStep) -> String {
         UpgradeStep::Cutover { .. } => {
             "stopping the primary for the cutover to the other PostgreSQL version".to_owned()
         }
+        UpgradeStep::Proceed { .. } => "proceeding with the deferred cutover".to_owned(),
         UpgradeStep::Exchange { to, .. } => format!("cutting over to PostgreSQL {to}"),
         UpgradeStep::Rollback { .. } => {
             "rolling back to the previous PostgreSQL version".to_owned()

@@ -21,6 +21,7 @@ impl World {
             Some(upgrade) => {
                 let (index, why) = (upgrade.index, "an operator ordered it".to_owned());
                 match roll {
+                    25.. if upgrade.deferred => UpgradeStep::Proceed { index },
                     0..5 => UpgradeStep::Accept { index },
                     5..10 => UpgradeStep::End { index, why },
                     10..25 => UpgradeStep::Stay { index, why },
@@ -52,6 +53,9 @@ impl World {
             in_place,
             rows: self.row_check(RowCheck::DEFAULT).filter(|_| !in_place),
             rehearsal: false,
+            deferred: self.transcript.is_none()
+                && self.seed % 5 == 1
+                && self.truth.level >= Level::V0_6,
             accepted: AcceptedDifferences::default(),
         }
     }

@@ -53,7 +53,7 @@ fn next_step(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Op
     if let Some(why) = failure(input, upgrade) {
         return Some(UpgradeStep::End { index, why });
     }
-    if upgrade.stage == Stage::Switched || upgrade.rehearsal {
+    if upgrade.stage == Stage::Switched || upgrade.rehearsal || upgrade.deferred {
         return None;
     }
     if let Some(why) = refusal(input, upgrade) {

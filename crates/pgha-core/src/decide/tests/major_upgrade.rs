@@ -122,6 +122,7 @@ fn begun(in_place: bool, rows: Option<RowCheck>, rehearsal: bool) -> Scene {
         in_place,
         rows,
         rehearsal,
+        deferred: false,
         accepted: AcceptedDifferences::default(),
     });
     (1..=3).for_each(|who| scene.set_shadow(who, ShadowState::Following));
@@ -172,6 +173,30 @@ fn the_cutover_begins_once_every_shadow_has_caught_up() {
     assert_eq!(scene.next_step(), None);
     scene.set_shadow(2, ShadowState::Failed);
     assert!(matches!(scene.next_step(), Some(UpgradeStep::End { .. })));
+}
+
+#[test]
+fn a_deferred_cutover_waits_for_the_operator_and_a_new_comparison() {
+    let mut scene = begun(false, Some(RowCheck::DEFAULT), false);
+    scene.state.level = Level::V0_6;
+    scene.verdict(true);
+    let cutover = scene.next_step().expect("the cutover");
+    scene.state.upgrade.as_mut().expect("under way").deferred = true;
+    assert_eq!(scene.next_step(), None);
+    let late = Command::Operation(Operation {
+        by: String::new(),
+        at: String::new(),
+        change: Change::Upgrade(cutover),
+    });
+    assert!(scene.state.clone().apply(scene.index + 1, &late).is_err());
+    let index = scene.upgrade().index;
+    scene.step(UpgradeStep::Proceed { index });
+    assert_eq!(scene.next_step(), None);
+    scene.verdict(true);
+    assert!(matches!(
+        scene.next_step(),
+        Some(UpgradeStep::Cutover { .. })
+    ));
 }
 
 #[test]

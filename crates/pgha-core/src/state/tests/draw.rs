@@ -75,6 +75,7 @@ pub(in crate::state) fn create(id: u32) -> Command {
         settings: Settings::default(),
         replication_secret: Secret::default(),
         adopted: None,
+        source: None,
     })
 }
 
@@ -260,6 +261,7 @@ fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> UpgradeStep {
             in_place: draw.small == 0,
             rows: None,
             rehearsal: false,
+            deferred: false,
             accepted: accepted("database a: view v*"),
         };
     };
