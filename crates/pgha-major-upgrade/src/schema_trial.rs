@@ -79,7 +79,10 @@ fn failures(step: &str, errors: Vec<String>) -> Vec<Difference> {
         object: step.to_owned(),
         change: DifferenceKind::Failed(error),
     };
-    errors.into_iter().map(failure).collect()
+    let mut failures: Vec<_> = errors.into_iter().map(failure).collect();
+    // One cause may make every table fail.
+    failures.dedup_by_key(|it| it.to_string());
+    failures
 }
 
 /// `pg_dump` locks every table at once, and must leave room in the lock table for the clients.

@@ -60,6 +60,13 @@ impl fmt::Display for Difference {
             DifferenceKind::Missing => write!(f, "{} is missing in the copy", self.object),
             DifferenceKind::Extra => write!(f, "{} exists only in the copy", self.object),
             DifferenceKind::Altered(what) => write!(f, "{} differs: {what}", self.object),
+            DifferenceKind::Failed(why) if why.contains("\"pg_attver\"") => write!(
+                f,
+                "{} would fail in pg_upgrade, because the target's minor release is older than the \
+                 source's, and does not know the column option pg_attver: install the latest minor \
+                 release of the target version",
+                self.object
+            ),
             DifferenceKind::Failed(why) => {
                 write!(
                     f,
