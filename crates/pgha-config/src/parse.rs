@@ -12,14 +12,14 @@ use pgha_runtime::scripts::{self, Scripts};
 use pgha_tls::{CertificateFiles, OwnCertificate, OwnFiles};
 
 use crate::address::HostPort;
-use crate::error::ConfigError;
+use crate::error::{ConfigError, Source};
 use crate::layers::ProcessEnv;
 use crate::names::{is_stored_as, parse_cluster, parse_member};
 use crate::peers::PeerList;
 use crate::resolver::{GivenItems, Resolver, parse_bool, parse_path};
 use crate::{
-    CLUSTER_FILE, Config, ConfigArgs, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners,
-    paths, pooler, postgres, secret, standby, virtual_ip, warning,
+    CLUSTER_FILE, Config, ConfigArgs, NAME_FILE, RAFT_DIR, Warning, backup, http, initial, keys,
+    listeners, paths, pooler, postgres, secret, standby, virtual_ip, warning,
 };
 
 pub(crate) fn parse(
@@ -84,6 +84,21 @@ pub(crate) fn parse(
     let sync_mode = sync_mode.or_else(|| initial::implied_sync_mode(&initial, &postgres));
     let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
+    let mut warnings = Vec::new();
+    // 0.4.0 had neither key, and `PGHA_TAG` often selects the version of an image.
+    let is_version = resolver.source("tags") == Source::Environment
+        && resolver
+            .items("tags")
+            .iter()
+            .all(|item| !item.contains('='));
+    let tags = match parse_tags(resolver) {
+        Err(error) if !is_new || is_version => {
+            warnings.push(Warning::Ignored(error.to_string()));
+            resolver.remove("tags");
+            parse_tags(resolver).unwrap_or_default()
+        }
+        tags => tags?,
+    };
     let config = Config {
         cluster,
         name,
@@ -99,7 +114,7 @@ pub(crate) fn parse(
         secret_file,
         tls,
         witness,
-        tags: parse_tags(resolver)?,
+        tags,
         watchdog: paths::parse_watchdog(resolver, is_new)?,
         reserve: paths::parse_reserve(resolver)?,
         pooler,
@@ -124,9 +139,8 @@ pub(crate) fn parse(
         effective: resolver.take_effective().into(),
         args: ConfigArgs::default(),
     };
-    config
-        .warnings
-        .set(warning::collect(&config, resolver, file));
+    warnings.extend(warning::collect(&config, resolver, file));
+    config.warnings.set(warnings);
     Ok(config)
 }
 

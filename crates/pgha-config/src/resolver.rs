@@ -52,6 +52,12 @@ impl Resolver {
         effective
     }
 
+    /// Continues as if the key had not been given.
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.given.remove(key);
+        self.effective.retain(|entry| entry.key != key);
+    }
+
     pub(crate) fn is_given(&self, key: &str) -> bool {
         self.given.contains_key(key)
     }
