@@ -85,6 +85,16 @@ pub(crate) fn parse(
     let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
     let mut warnings = Vec::new();
+    for error in ["backup.repository", "site"]
+        .into_iter()
+        .filter_map(|key| env_file_syntax(resolver, key))
+    {
+        // An existing member has been running with this value.
+        match is_new {
+            true => return Err(error),
+            false => warnings.push(Warning::Doubtful(error.to_string())),
+        }
+    }
     // 0.4.0 had neither key, and `PGHA_TAG` often selects the version of an image.
     let is_version = resolver.source("tags") == Source::Environment
         && resolver
@@ -142,6 +152,16 @@ pub(crate) fn parse(
     warnings.extend(warning::collect(&config, resolver, file));
     config.warnings.set(warnings);
     Ok(config)
+}
+
+/// Docker passes the quotes, comments and trailing spaces of an env file on as part of the value.
+fn env_file_syntax(resolver: &Resolver, key: &'static str) -> Option<ConfigError> {
+    let text = resolver
+        .text(key)
+        .filter(|_| resolver.source(key) == Source::Environment)?;
+    let is_doubtful = text.starts_with(['"', '\'']) || text.trim() != text || text.contains(" #");
+    let why = "quotes, a comment or surrounding spaces are part of the value: remove them";
+    is_doubtful.then(|| resolver.refusal(key, why))
 }
 
 fn parse_discover(resolver: &mut Resolver) -> Result<(Option<HostPort>, usize), ConfigError> {

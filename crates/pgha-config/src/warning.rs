@@ -76,6 +76,8 @@ pub enum Warning {
         "the configuration file was written for another tool; ignoring keys that do not apply to pgha: {0}"
     )]
     IrrelevantKeys(String),
+    #[error("{0}")]
+    Doubtful(String),
     #[error("ignoring {0}")]
     Ignored(String),
     #[error("in the configuration file, {0}")]
