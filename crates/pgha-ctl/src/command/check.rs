@@ -90,7 +90,11 @@ async fn collect(session: &Session) -> Result<(Status, Vec<Finding>)> {
 }
 
 fn evaluate(status: &Status, findings: &[Finding], args: &CheckArgs) -> CheckResult {
-    let is_included = |finding: &&Finding| !args.ignore.contains(&finding.check);
+    let is_included = |finding: &&Finding| {
+        let is_of_site = finding.check.starts_with("site ");
+        let is_named = |name: &String| *name == finding.check || is_of_site && name == "sites";
+        !args.ignore.iter().any(is_named)
+    };
     let found = findings.iter().filter(is_included).filter_map(|finding| {
         let state = match finding.level.as_str() {
             "problem" => PluginState::Critical,

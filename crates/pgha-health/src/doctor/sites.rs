@@ -85,6 +85,8 @@ fn hint(view: &View<'_>, loss: SiteLoss) -> Option<&'static str> {
     let (state, settings) = (view.state, &view.state.settings);
     Some(match loss {
         SiteLoss::Failover | SiteLoss::Unaffected => return None,
+        // That is what an asynchronous cluster has chosen.
+        SiteLoss::LossyFailover if settings.sync_mode == SyncMode::Async => return None,
         SiteLoss::NoQuorum if state.sites().len() < 3 => {
             "add a witness in a third site; see docs/sites.md"
         }
@@ -113,9 +115,7 @@ fn hint(view: &View<'_>, loss: SiteLoss) -> Option<&'static str> {
         SiteLoss::CommitsBlocked => {
             "run `pgha-ctl settings set sync.mode=sync`, or use sync.site=auto with enough replicas in each site"
         }
-        SiteLoss::ManualFailover | SiteLoss::LossyFailover
-            if settings.sync_mode == SyncMode::Async =>
-        {
+        SiteLoss::ManualFailover if settings.sync_mode == SyncMode::Async => {
             "to lose no commit, run `pgha-ctl settings set sync.mode=sync sync.site=other`; commits then wait for another site"
         }
         SiteLoss::LossyFailover => "see the finding about commits",
