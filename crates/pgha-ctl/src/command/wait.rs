@@ -61,7 +61,10 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
 async fn fetch_settled_status(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlError> {
     let contact = session.contact().await?;
     let mut client = contact.operate_client().await?;
-    let request = client.settled(v1::SettledRequest::default());
+    let request = client.settled(v1::SettledRequest {
+        knows_sites: true,
+        ..Default::default()
+    });
     match timeout(session.timeout, request).await {
         Ok(Ok(reply)) => {
             let v1::SettledReply { status, awaits } = reply.into_inner();

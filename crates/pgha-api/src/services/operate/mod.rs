@@ -13,7 +13,9 @@ mod standby_cluster;
 
 use std::sync::Arc;
 
+use pgha_core::Level;
 use pgha_core::decide::unsettled_replication;
+use pgha_core::membership::will_add_voters;
 use pgha_core::operation::Step;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access::{self, Sender};
@@ -210,7 +212,7 @@ async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,
 ) -> RpcResult<v1::SettledReply> {
-    let node = &service.context.node;
+    let (node, knows_sites) = (&service.context.node, request.knows_sites);
     let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
             return Err(Status::unavailable("the Raft leader has changed"));
@@ -224,10 +226,33 @@ async fn settled(
         }
         Err(_) => Vec::new(),
     };
+    let mut status = status(&service.context);
+    if !knows_sites {
+        hide_permanent_learners(&mut status);
+    }
     Ok(Response::new(v1::SettledReply {
-        status: Some(status(&service.context)),
+        status: Some(status),
         awaits,
     }))
+}
+
+/// `pgha-ctl wait` of 0.4.0 would wait until two learners vote, even if that never happens.
+fn hide_permanent_learners(status: &mut v1::StatusReply) {
+    let Some(raft) = &mut status.raft else {
+        return;
+    };
+    let sites = status
+        .members
+        .iter()
+        .map(|it| it.tags.get("site").map_or("", String::as_str));
+    let will_add =
+        |level| will_add_voters(level, raft.voters.len(), raft.learners.len(), sites.clone());
+    if will_add(Level::V0_4)
+        && !will_add(Level::from_wire(status.feature_level.unwrap_or_default()))
+    {
+        // One that replaces a voter does get its vote.
+        raft.learners.retain(|name| raft.voters.contains(name));
+    }
 }
 
 fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
