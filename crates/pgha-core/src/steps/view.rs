@@ -1,9 +1,9 @@
 //! The cluster as an operation sees it.
 
-use crate::operation::{Obstacle, RefusalCode};
+use crate::operation::{Attempt, Lock, Obstacle, Record, RefusalCode, Step};
 use crate::report::{MemberReport, MemberState, OperationEvidence, Role, state_label};
 use crate::state::PrimaryRecord;
-use crate::{ClusterState, MemberName};
+use crate::{ClusterState, MemberName, Reason};
 
 /// The replicated state, and the reports of the members that answer.
 pub struct View<'a> {
@@ -20,6 +20,33 @@ impl View<'_> {
             .iter()
             .copied()
             .find(|report| report.name == *name)
+    }
+
+    /// Whether the member is, or may be, out of service on purpose.
+    pub fn is_in_maintenance(&self, name: &MemberName) -> bool {
+        let tags = self.state.members.get(name).map(|it| &it.tags);
+        // A deferred upgrade may wait for days, and a backup takes no member out of service.
+        let affects = |record: &Record| {
+            !matches!(record.step(), Some(Step::AwaitUpgrade(_)))
+                && record.locks.iter().any(|lock| match lock {
+                    Lock::Member(member) => member == name,
+                    Lock::Primary => Some(name) == self.primary(),
+                    _ => false,
+                })
+        };
+        let is_copying = |report: &MemberReport| {
+            use Reason::{Cloning, Rewinding, WaitingToClone};
+            matches!(report.reason, Some(Cloning | Rewinding | WaitingToClone))
+        };
+        tags.is_some_and(|it| it.drained || it.stopped)
+            || self.state.operations.running().any(affects)
+            || self.report(name).is_some_and(is_copying)
+    }
+
+    /// Whether an operation is moving or restarting the primary.
+    pub fn is_handing_over(&self) -> bool {
+        let mut running = self.state.operations.running();
+        running.any(|it| matches!(it.attempt, Some(Attempt::Handover { .. })))
     }
 
     /// The named primary, opened or not.

@@ -100,11 +100,18 @@ pub async fn examine_local(
     let current = server.parameters(&state);
     let Some(changed) = changed else {
         monitor.checks.binaries_due.notify_one();
+        let is_expected = || {
+            monitor.node.is_serving()
+                || !joined.with_view(|it| it.is_in_maintenance(&server.config.name))
+        };
+        let was_expected = is_expected();
         let ((mut obstacles, untried), rejections) = tokio::join!(
             server.obstacles(&current),
             server.replication_login_problem(&state)
         );
         obstacles.extend(rejections);
+        // PostgreSQL is down on purpose, and the member's state says so.
+        obstacles.retain(|_| was_expected && is_expected());
         return v1::ExamineReply {
             obstacles,
             tried: untried.is_none(),

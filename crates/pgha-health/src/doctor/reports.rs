@@ -1,6 +1,7 @@
 //! Findings derived from the members' reports.
 
 use jiff::{SignedDuration, Timestamp};
+use pgha_core::Severity;
 use pgha_core::journal::JournalEntry;
 use pgha_core::report::{Finding, MemberReport, MemberState, Role};
 use pgha_core::settings::SyncMode;
@@ -52,12 +53,18 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     // A standby cluster has no primary, which is normal.
     let has_primary = state.source.is_some() || latest.primary(&view).is_some();
     let advice = "run `pgha-ctl status` to see why";
-    let absent = || {
-        (
+    let planned = latest.view(state);
+    let absent = || match planned.is_handing_over() {
+        true => (
+            CheckStatus::Warning,
+            "a switchover or restart is in progress".to_owned(),
+            advice,
+        ),
+        false => (
             CheckStatus::Problem,
             "no member is accepting writes".to_owned(),
             advice,
-        )
+        ),
     };
     let primary = latest.primary(&view).and_then(|name| latest.report(&name));
     let obstacle = primary.and_then(|it| Some((&it.name, status::write_obstacle(it)?)));
@@ -98,7 +105,7 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
             let text = "lost its vote in a quorum recovery and has not rejoined";
             findings.add(level(reason), &check, text, &reason.hint(None));
         } else {
-            check_member(&latest, name, findings);
+            check_member(&latest, name, planned.is_in_maintenance(name), findings);
         }
     }
     let leader = role.leader.as_ref().map(|leader| &leader.name);
@@ -113,7 +120,14 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     }
     let bypassed = status::bypassed_standbys(state, &latest);
     let sync = status::sync_status(&view, &latest);
-    if status::commits_alone(state) {
+    if state.source.is_some() {
+        findings.add(
+            CheckStatus::Ok,
+            "commits",
+            "a standby cluster has no commits of its own",
+            "",
+        );
+    } else if status::commits_alone(state) {
         let text = "commits exist on one host only, because the cluster has one data member";
         findings.add(CheckStatus::Ok, "commits", text, "");
     } else {
@@ -380,14 +394,30 @@ fn is_recent(at: &str, now: Timestamp) -> bool {
         .is_none_or(|at| now.duration_since(at) < LOSS_WARNING_WINDOW)
 }
 
-fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findings) {
+/// Being out of service on purpose is no problem, but a fault meanwhile is.
+const fn member_level(reason: Option<Reason>, is_planned: bool) -> CheckStatus {
+    match reason {
+        Some(reason) if !is_planned || !matches!(reason.severity(), Severity::Notice) => {
+            level(reason)
+        }
+        None if !is_planned => CheckStatus::Problem,
+        _ => CheckStatus::Warning,
+    }
+}
+
+fn check_member(
+    latest: &LatestReports,
+    name: &MemberName,
+    is_planned: bool,
+    findings: &mut Findings,
+) {
     match latest.report(name) {
-        Some(report) => check_report(report, findings),
+        Some(report) => check_report(report, is_planned, findings),
         None => {
             let (check, reason) = (format!("member {name}"), Reason::Unreachable);
             let text = format!("unreachable {}", latest.absence(name));
             findings.add(
-                level(reason),
+                member_level(Some(reason), is_planned),
                 &check,
                 &text,
                 &reason.hint(Some(name.as_str())),
@@ -396,7 +426,7 @@ fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findin
     }
 }
 
-fn check_report(report: &MemberReport, findings: &mut Findings) {
+fn check_report(report: &MemberReport, is_planned: bool, findings: &mut Findings) {
     let check = format!("member {}", report.name);
     let good = matches!(report.state, MemberState::Running | MemberState::Streaming);
     if report.reason == Some(Reason::ApplyDelay) {
@@ -413,14 +443,13 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
             );
         }
     } else {
-        let (level, what, hint) = match report.reason {
+        let level = member_level(report.reason, is_planned);
+        let (what, hint) = match report.reason {
             Some(reason) => (
-                level(reason),
                 reason.summary().to_owned(),
                 reason.hint(Some(report.name.as_str())),
             ),
             None => (
-                CheckStatus::Problem,
                 report.state.to_string(),
                 "check the member's log".to_owned(),
             ),
@@ -462,7 +491,7 @@ mod tests {
             ..initial_report("n1")
         };
         let mut findings = Findings::default();
-        check_report(&report, &mut findings);
+        check_report(&report, false, &mut findings);
         findings.0[0].level.clone()
     }
 
