@@ -56,6 +56,11 @@ pub fn read(monitor: &HealthMonitor) -> Vec<Metric> {
             &checks.holders_terminated,
         ),
         load(
+            "pgha_archive_wait_seconds",
+            "Age of the oldest WAL file that is waiting to be archived; 0 if there is none.",
+            &checks.archive_wait,
+        ),
+        load(
             "pgha_lock_queue_sessions",
             "Number of sessions blocked behind a statement that is waiting for a table lock.",
             &checks.lock_queue,

@@ -23,6 +23,8 @@ pub struct Checks {
     pub vacuum_held: AtomicU64,
     /// How many holders `vacuum.hold_max` has terminated.
     pub holders_terminated: AtomicU64,
+    /// The age of the oldest WAL file that waits for the archiver, in seconds.
+    pub archive_wait: AtomicU64,
     /// How many sessions queue behind a statement that waits for a table.
     pub lock_queue: AtomicU64,
     /// How many statements `lock_queue_max` has cancelled.

@@ -1,6 +1,7 @@
 //! Detects a user's `archive_command` or `archive_library` that fails or hangs.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pgha_core::report::Finding;
@@ -21,14 +22,14 @@ pub(super) async fn watch(
     monitor: &HealthMonitor,
     session: &Session,
 ) -> Result<Infallible, SessionError> {
-    if monitor.node.config.backup.is_some() {
-        // The backup repository has findings of its own.
-        return std::future::pending().await;
-    }
     let mut stalled: Option<(u64, Instant)> = None;
     loop {
         tick::next(POLL_INTERVAL).await;
         let waiting = sql::archiver::waiting(session, STATEMENT_TIMEOUT).await?;
+        let seconds = waiting.as_ref().map_or(0, |it| it.seconds);
+        monitor.checks.archive_wait.store(seconds, Relaxed);
+        // The backup repository has findings of its own.
+        let waiting = waiting.filter(|_| monitor.node.config.backup.is_none());
         stalled = waiting.as_ref().map(|now| {
             let same = stalled.filter(|(archived, _)| *archived == now.archived);
             same.unwrap_or_else(|| (now.archived, Instant::now()))
@@ -42,6 +43,7 @@ pub(super) async fn watch(
 }
 
 pub(super) fn clear(monitor: &HealthMonitor) {
+    monitor.checks.archive_wait.store(0, Relaxed);
     monitor.node.findings.set(NAME, None);
 }
 

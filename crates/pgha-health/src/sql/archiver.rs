@@ -6,9 +6,11 @@ use pgha_postgres::session::{Session, SessionError};
 
 /// WAL that waits to be archived.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// The next file to archive.
     pub file: String,
+    /// How long it has been waiting.
+    pub seconds: u64,
     /// The number of files archived so far.
     pub archived: u64,
     /// Whether the last attempt failed. PostgreSQL counts neither a hang nor a missing command.
@@ -16,17 +18,22 @@ pub struct Waiting {
 }
 
 /// Returns `None` unless this server archives and has a file to archive.
-pub async fn waiting(session: &Session, limit: Duration) -> Result<Option<Waiting>, SessionError> {
-    let sql = "SELECT (SELECT min(left(name, -6)) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') AS file,
+pub(crate) async fn waiting(
+    session: &Session,
+    limit: Duration,
+) -> Result<Option<Waiting>, SessionError> {
+    let sql = "SELECT left(name, -6) AS file, greatest(extract(epoch FROM now() - modification), 0)::int8 AS seconds,
         archived_count, last_failed_time > coalesce(last_archived_time, '-infinity') AS has_failed
-        FROM pg_stat_get_archiver()
-        WHERE current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' AND NOT pg_is_in_recovery()";
+        FROM pg_stat_get_archiver(), pg_ls_archive_statusdir() WHERE name LIKE '%.ready'
+        AND (current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' AND NOT pg_is_in_recovery())
+        ORDER BY modification, name LIMIT 1";
     let rows = session.rows(sql, limit).await?;
-    let Some((row, file)) = rows.first().and_then(|row| Some((row, row.text("file")?))) else {
+    let Some(row) = rows.first() else {
         return Ok(None);
     };
     Ok(Some(Waiting {
-        file: file.to_owned(),
+        file: row.required("file")?,
+        seconds: row.required("seconds")?,
         archived: row.required("archived_count")?,
         has_failed: row.flag("has_failed"),
     }))

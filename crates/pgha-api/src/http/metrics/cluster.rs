@@ -1,18 +1,20 @@
 //! The cluster as this member sees it: replication to each member, and the last change of primary.
 
 use jiff::Timestamp;
-use pgha_core::ClusterState;
 use pgha_core::drill::DrillReport;
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::{MemberReport, Role};
+use pgha_core::settings::SyncMode;
+use pgha_core::steps::View;
+use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::lag::{lag_of, primary_wal_end};
-use pgha_node::status::{sync_status, write_obstacle};
+use pgha_node::status::{commits_alone, sync_status, write_obstacle};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{Sample, gauge, labelled};
 
-pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
+pub(super) fn cluster_metrics(joined: &Joined, me: &MemberName) -> Vec<MetricFamily> {
     let view = joined.raft.state().borrow().clone();
     let reports = joined.latest_reports();
     let members = view.state.data_members();
@@ -20,6 +22,7 @@ pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
         .map(|(name, _)| (name.as_str(), reports.report(name)))
         .collect();
     let mut families = replication(&view.state, &members);
+    families.extend(expectations(&reports.view(&view.state), me));
     families.extend(last_change(&view.state.journal));
     families.extend(last_drill(joined.last_drill().as_ref()));
     families.push(gauge(
@@ -45,6 +48,38 @@ pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
         upgrade.map_or(0, |upgrade| upgrade.other.into()),
     ));
     families
+}
+
+/// What alerts need to tell intended states from faults.
+fn expectations(view: &View<'_>, me: &MemberName) -> [MetricFamily; 4] {
+    let state = view.state;
+    let members = state.members.keys();
+    [
+        labelled(
+            "pgha_info",
+            "Always 1. The label is this member's name.",
+            MetricType::GAUGE,
+            &["member"],
+            [sample(me.as_str(), 1)],
+        ),
+        labelled(
+            "pgha_member_maintenance",
+            "1 if the member is drained, stopped, being cloned or part of a running operation.",
+            MetricType::GAUGE,
+            &["member"],
+            members.map(|name| sample(name.as_str(), view.is_in_maintenance(name).into())),
+        ),
+        gauge(
+            "pgha_standby_cluster",
+            "1 in a standby cluster.",
+            state.source.is_some().into(),
+        ),
+        gauge(
+            "pgha_sync_expected",
+            "1 if commits are meant to wait for a synchronous standby.",
+            (state.settings.sync_mode != SyncMode::Async && !commits_alone(state)).into(),
+        ),
+    ]
 }
 
 /// The data members, each with its report if it is reachable.

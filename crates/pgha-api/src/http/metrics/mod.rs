@@ -49,7 +49,12 @@ pub fn encode_response(families: &[MetricFamily]) -> Response {
 
 fn families(http: &HttpState) -> Vec<MetricFamily> {
     let mut families = member_metrics(http);
-    families.extend(http.node.joined().into_iter().flat_map(cluster_metrics));
+    families.extend(
+        http.node
+            .joined()
+            .into_iter()
+            .flat_map(|joined| cluster_metrics(joined, &http.node.config.name)),
+    );
     families.push(client_metrics(http));
     families.extend(pool_metrics(http));
     families.extend(disk_metrics(http));
