@@ -16,6 +16,7 @@ use crate::findings::{COMMITS_BLOCKED, WRAPAROUND_STOP};
 use crate::lag::lag_of;
 use crate::latency::slow_disks;
 use crate::operations::describe::reverted_setting;
+use crate::operations::follow;
 use crate::peers::LatestReports;
 
 /// The member of a standby cluster that Patroni would call its leader: the first by name of those
@@ -85,7 +86,16 @@ pub fn status(context: &Context) -> v1::StatusReply {
             .chain(bypassed.map(|Finding { text, hint }| format!("{text}: {hint}")))
             .collect(),
         open: Some(context.node.access.is_open()),
+        operations: running_operations(&view.state, &reports),
     }
+}
+
+/// The running operations, without those that are steps of another.
+fn running_operations(state: &ClusterState, reports: &LatestReports) -> Vec<v1::Operation> {
+    let running = state.operations.running().filter(|it| it.parent.is_none());
+    running
+        .map(|record| follow::describe(&reports.view(state), record))
+        .collect()
 }
 
 /// The mode, the standbys that a commit waits for now, and what a failover would cost.

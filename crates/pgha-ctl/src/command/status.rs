@@ -6,7 +6,7 @@ use pgha_core::Reason;
 use pgha_core::report::{Finding, human_micros};
 use pgha_core::text::human_seconds;
 use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
-use pgha_proto::v1::Trouble;
+use pgha_proto::v1::{self, Trouble};
 
 use crate::error::Result;
 use crate::output;
@@ -34,7 +34,8 @@ pub(crate) fn text(status: &Status) -> String {
     if !status.members.is_empty() {
         text.push_str(&members(status));
     }
-    let mut notes = findings(status);
+    let mut notes = Vec::from_iter(status.operations.iter().map(operation));
+    notes.extend(findings(status));
     let hiccups = status.members.iter().filter_map(hiccups);
     let guarantee = describe_sync(status).filter(|_| is_sync_healthy(status));
     notes.extend(
@@ -59,6 +60,21 @@ pub(crate) fn text(status: &Status) -> String {
 fn note(text: String, hint: &str) -> Finding {
     let hint = hint.to_owned();
     Finding { text, hint }
+}
+
+fn operation(it: &v1::Operation) -> Finding {
+    let progress = match it.text.is_empty() || it.text == it.title {
+        true => String::new(),
+        false => format!(": {}", it.text),
+    };
+    let text = format!(
+        "running since {}: {}, requested by {}{progress}",
+        it.at, it.title, it.by
+    );
+    note(
+        text,
+        &format!("to follow it, run `pgha-ctl operations follow {}`", it.id),
+    )
 }
 
 fn header(status: &Status) -> String {
@@ -109,23 +125,24 @@ fn latency_line(status: &Status) -> Option<String> {
 }
 
 fn members(status: &Status) -> String {
+    let has_sites = status.members.iter().any(|it| it.tags.contains_key("site"));
     let row = |member: &Member| {
-        [
+        let is_voter = status.raft.voters.contains(&member.name);
+        let mut row = vec![
             member.name.clone(),
             member.role.clone(),
             member.state_label().to_owned(),
             output::cell(member.lag_bytes.map(human_bytes)),
             output::cell(member.timeline),
-            if status.raft.voters.contains(&member.name) {
-                "yes"
-            } else {
-                "no"
-            }
-            .to_owned(),
-            addresses(member),
-        ]
+            if is_voter { "yes" } else { "no" }.to_owned(),
+        ];
+        row.extend(has_sites.then(|| output::cell(member.tags.get("site"))));
+        row.push(addresses(member));
+        row
     };
-    let headings = ["MEMBER", "ROLE", "STATE", "LAG", "TL", "VOTER", "ADDRESSES"];
+    let mut headings = vec!["MEMBER", "ROLE", "STATE", "LAG", "TL", "VOTER"];
+    headings.extend(has_sites.then_some("SITE"));
+    headings.push("ADDRESSES");
     output::format_table(&headings, status.members.iter().map(row))
 }
 

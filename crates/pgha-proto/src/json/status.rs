@@ -68,6 +68,8 @@ pub struct Status {
     pub notices: Vec<String>,
     /// Whether the answering member accepts unauthenticated callers.
     pub open: bool,
+    /// The running operations.
+    pub operations: Vec<v1::Operation>,
 }
 
 impl Status {
@@ -178,6 +180,7 @@ impl From<v1::StatusReply> for Status {
             admitted: reply.admitted,
             notices: reply.notices,
             open: reply.open.unwrap_or(true),
+            operations: reply.operations,
         }
     }
 }

@@ -24,6 +24,9 @@ function render(data) {
   show(byId("facts"), parts.facts(data));
   show(byId("troubles"), parts.troubles(data));
   byId("wrong").hidden = data.troubles.length === 0;
+  show(byId("operations"), parts.operations(data));
+  byId("running").hidden = status.operations.length === 0;
+  byId("site").hidden = !parts.hasSites(data);
   show(byId("members"), parts.members(data));
   const names = status.members.map((member) => member.name);
   show(byId("lag"), lagFigure(data.lag.members, names, status.primary));

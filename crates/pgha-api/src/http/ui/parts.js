@@ -47,15 +47,26 @@ export function facts({ status }) {
 /** A link to another member's web UI, assuming that it uses the same protocol. */
 export const pageOf = (member) => element("a", { href: `${location.protocol}//${member.http}/ui` }, member.name);
 
+export const operations = ({ status }) => status.operations.map(({ title, by, at, text }) =>
+  element("li", {}, [
+    element("p", { class: "what" }, [element("strong", {}, title)]),
+    text && text !== title && element("p", {}, sentence(text)),
+    element("p", { class: "detail" }, `Requested by ${by}, ${moment(at)}`),
+  ]));
+
+export const hasSites = ({ status }) => status.members.some((member) => member.tags.site);
+
 export function members({ status, reasons }) {
   return status.members.map((member) => {
     const isHere = member.name === status.answered_by;
     const name = isHere || !member.http ? element("span", {}, member.name) : pageOf(member);
     const why = member.reason && (reasons[member.reason] ?? member.reason);
     const state = member.role === "replica" && member.state === "fenced" ? "waiting" : member.state;
-    const good = ["running", "streaming"].includes(member.state) || member.reason === "apply_delay";
+    const good = ["running", "streaming"].includes(member.state) || member.reason === "apply_delay"
+      || status.operations.some((operation) => operation.members.includes(member.name)) && member.state !== "failed";
     return element("tr", { class: member.role === "primary" ? "primary" : null }, [
       element("th", { scope: "row" }, [name]),
+      hasSites({ status }) && cell(dash(member.tags.site)),
       cell(member.role === "none" ? "–" : member.role),
       cell([element("span", { class: good ? null : "bad" }, state), why && element("small", {}, why)]),
       cell(member.role === "primary" || member.lag_bytes === null ? "–" : bytes(member.lag_bytes), "number"),
