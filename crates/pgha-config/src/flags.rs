@@ -9,6 +9,21 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use crate::keys::{KEYS, Key, Kind};
 
 const CONFIG: &str = "config";
+const HEADING: &str = "Member configuration (--help lists all flags)";
+/// The keys whose flags `-h` shows.
+const COMMON_KEYS: [&str; 11] = [
+    "backup.repository",
+    "cluster",
+    "data_dir",
+    "initial",
+    "join",
+    "name",
+    "peers",
+    "postgres.data_dir",
+    "secret_file",
+    "site",
+    "witness",
+];
 
 /// The configuration flags; flattened into the subcommands that need a configuration.
 #[derive(Clone, Debug, Default)]
@@ -66,6 +81,7 @@ impl Args for ConfigArgs {
         let config = Arg::new(CONFIG)
             .long(CONFIG)
             .value_name("FILE")
+            .help_heading(HEADING)
             .value_parser(clap::value_parser!(PathBuf))
             .help("Configuration file (YAML); each flag below has a corresponding key [env: PGHA_CONFIG]");
         command.arg(config).args(KEYS.iter().filter_map(argument)).after_help(
@@ -90,7 +106,10 @@ fn argument(key: &'static Key) -> Option<Arg> {
         .aliases(regular)
         .value_name(key.value)
         .allow_hyphen_values(key.value == "ARGS")
-        .help(help);
+        .help_heading(HEADING)
+        .hide_short_help(!COMMON_KEYS.contains(&key.name))
+        .help(key.help.split([';', ':']).next().unwrap_or_default())
+        .long_help(help);
     Some(match key.kind {
         Kind::Switch => argument
             .num_args(0..=1)

@@ -228,8 +228,12 @@ fn report_usage_error(error: &clap::Error) -> ExitCode {
             .as_ref()
             .is_some_and(|first| *first == *it.to_string())
     }) {
+        let similar = error.get(clap::error::ContextKind::SuggestedSubcommand);
+        let similar = similar
+            .map(|it| format!(" (similar: {it})"))
+            .unwrap_or_default();
         eprintln!(
-            "pgha: unrecognized subcommand '{word}'; see `pgha --help`, or `pgha-ctl --help` for \
+            "pgha: unrecognized subcommand '{word}'{similar}; see `pgha --help`, or `pgha-ctl --help` for \
              commands such as status and switchover"
         );
         return ExitCode::from(EXIT_USAGE);

@@ -32,6 +32,8 @@ const GROUPS: [(&str, &str); 7] = [
 /// The command line, with grouped commands in its help.
 pub(super) fn command() -> clap::Command {
     let cli = super::patronictl::add_aliases(Cli::command());
+    // A subcommand then lists its own options first.
+    let cli = cli.mut_args(|option| option.help_heading("Global options"));
     let (header, literal) = (
         cli.get_styles().get_header(),
         cli.get_styles().get_literal(),
