@@ -131,7 +131,7 @@ fn settings(layout: &Layout, options: &StartOptions) -> Vec<(&'static str, Strin
             "ident_file",
             layout.ident_file().to_string_lossy().into_owned(),
         ),
-        ("cluster_name", options.cluster_name.clone()),
+        ("cluster_name", user("cluster_name", &options.cluster_name)),
         // The postmaster exits after a crash, so that every start goes through the code path that
         // has an epoch.
         ("restart_after_crash", "off".to_owned()),
@@ -181,11 +181,12 @@ fn raise_to_minimums(
     }
 }
 
-/// Limits that come from user parameters and the control file at startup. A reload reports whether
-/// they are pending a restart. The tablespace parameter matters only to recovery, and the idle slot
-/// timeout is off unless users set it.
-const LIMITS: [&str; 9] = [
+/// Limits, and the name, that come from user parameters and the control file at startup. A reload
+/// reports whether they are pending a restart. The tablespace parameter matters only to recovery,
+/// and the idle slot timeout is off unless users set it.
+const LIMITS: [&str; 10] = [
     tablespaces::ALLOW_IN_PLACE,
+    "cluster_name",
     "max_connections",
     "max_locks_per_transaction",
     "max_prepared_transactions",
