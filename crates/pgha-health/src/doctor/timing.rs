@@ -91,10 +91,9 @@ fn check_memory_lock(voters: &FactsByMember, findings: &mut Findings) {
         true if known.count() == 0 => return,
         true => "the sidecars cannot be paged out".to_owned(),
         false => format!(
-            "the sidecar is not permitted to lock its memory on {unlocked}, so memory pressure can \
-             page it out and cause a failover; to prevent that, raise its memlock limit (systemd: \
-             `LimitMEMLOCK=infinity`, Docker: `--ulimit memlock=-1`), or give its container a \
-             memory limit and no swap"
+            "the sidecar runs without locked memory on {unlocked}, which matters only under memory \
+             pressure; to lock it, raise the memlock limit (systemd: `LimitMEMLOCK=infinity`, \
+             Docker: `--ulimit memlock=-1`), or give the container a memory limit and no swap"
         ),
     };
     findings.add(CheckStatus::Ok, "memory", &text, "");

@@ -103,9 +103,12 @@ pub fn explain(
     let mut lines = overview(change, &summary, hiccups);
     let timing = change.steps.iter();
     let timing = timing.map(|step| format!("{:>6} ms  {}", step.ms, step_label(&step.name)));
+    let downtime = change.downtime_ms.map(|ms| {
+        format!("the downtime of {ms} ms runs from the last possible commit to the first, not between these steps")
+    });
     for (title, section) in [
         ("Election:", election(change)),
-        ("Timing:", timing.collect()),
+        ("Timing:", timing.chain(downtime).collect()),
         (
             "Discarded WAL:",
             discarded_wal(state, change)

@@ -13,7 +13,6 @@ mod standby_cluster;
 
 use std::sync::Arc;
 
-use pgha_core::Level;
 use pgha_core::decide::unsettled_replication;
 use pgha_core::membership::will_add_voters;
 use pgha_core::operation::Step;
@@ -271,7 +270,7 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let members = reports.filter_map(|report| {
         let text = match report.applied_index < last_operation_index {
             true => "has not received the latest command yet",
-            false if report.is_busy => "is still running a requested operation",
+            false if report.is_busy => "is still applying a change",
             false if report.expects_restart() => {
                 "has yet to restart for the copy of a logical slot"
             }
