@@ -4,7 +4,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 use pgha_core::settings::{
-    HBA_PREFIX, IDENT_PREFIX, KEYS, Key, MEMBER_PREFIX, PARAMETER_PREFIX, ROLE_PREFIX, SLOT_PREFIX,
+    HBA_PREFIX, IDENT_PREFIX, KEYS, Key, MEMBER_PREFIX, NEW_CLUSTER_DEFAULTS, PARAMETER_PREFIX,
+    ROLE_PREFIX, SLOT_PREFIX,
 };
 use pgha_core::{Reason, Settings};
 
@@ -71,7 +72,8 @@ fn section(name: &str) -> usize {
 }
 
 fn table() -> String {
-    let defaults = Settings::default().values();
+    let mut defaults = Settings::default().values();
+    defaults.extend(NEW_CLUSTER_DEFAULTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let mut keys: Vec<&Key> = KEYS.iter().collect();
     keys.sort_by_key(|key| key.name);
     let mut text = String::new();

@@ -266,3 +266,19 @@ impl Settings {
         )
     }
 }
+
+/// The values that a new cluster gets, where the default of [`Settings`] is that of older clusters.
+pub const NEW_CLUSTER_DEFAULTS: [(&str, &str); 5] = [
+    ("proxy.client_addresses", "true"),
+    ("read.prefer_site", "true"),
+    ("sizes", "host"),
+    ("sync.mode", "sync"),
+    ("sync.site", "auto"),
+];
+
+/// Whether formation, rather than an operator, has probably chosen this value. Only the cluster
+/// knows that of `sync.mode`.
+pub fn is_set_by_formation(key: &str, value: &str) -> bool {
+    (key, value) == ("require_secret", "true")
+        || key != "sync.mode" && NEW_CLUSTER_DEFAULTS.contains(&(key, value))
+}

@@ -189,11 +189,11 @@ settings! {
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
         "proxy.client_addresses", Switch, Level::V0_3,
-        "Whether `pg_hba.conf` rules match the real address of clients on the proxy ports, as they would without pgha. True in new clusters; cannot be turned off again";
+        "Whether `pg_hba.conf` rules match the real address of clients on the proxy ports, as they would without pgha. False in clusters formed before 0.3; cannot be turned off again";
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
         "sync.mode", Word(SyncMode::WORDS), Level::V0_1,
-        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). New clusters use `sync`";
+        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). A cluster that was formed before 0.5, from existing data or from a Patroni file defaults to `async`";
     /// Whether this cluster's default for `sync.mode` is `sync`. Fixed at formation, and needs
     /// [`Level::V0_5`].
     #[serde(skip_serializing_if = "is_false")]
@@ -209,11 +209,11 @@ settings! {
     #[serde(skip_serializing_if = "is_false")]
     read_prefer_site: bool = false,
         "read.prefer_site", Switch, Level::V0_5,
-        "Whether a member's read-only port uses replicas in other sites only if its own site has none. On in new clusters";
+        "Whether a member's read-only port uses replicas in other sites only if its own site has none. False in clusters formed before 0.5";
     #[serde(skip_serializing_if = "is_default")]
     sync_site: SyncSite = SyncSite::Any,
         "sync.site", Word(SyncSite::WORDS), Level::V0_2,
-        "Location of synchronous standbys: `any`, `other` (not the primary's site), `same` (the primary's site) or `auto` (prefer `other` with 3 or more sites). New clusters use `auto`";
+        "Location of synchronous standbys: `any`, `other` (not the primary's site), `same` (the primary's site) or `auto` (prefer `other` with 3 or more sites). A cluster formed before 0.5 has `any`";
     #[serde(skip_serializing_if = "is::<1>")]
     sync_count: u64 = 1,
         "sync.count", Number { min: 1, max: 8 }, Level::V0_2,
@@ -269,7 +269,7 @@ settings! {
     #[serde(skip_serializing_if = "is_default")]
     sizes: Sizes = Sizes::Postgres,
         "sizes", Word(Sizes::WORDS), Level::V0_3,
-        "Source of memory settings that are not set explicitly: `postgres` (PostgreSQL's defaults) or `host` (auto-tuned for each member's host). New clusters use `host`";
+        "Source of memory settings that are not set explicitly: `postgres` (PostgreSQL's defaults) or `host` (auto-tuned for each member's host). A cluster formed before 0.3 or from existing data has `postgres`";
     #[serde(skip_serializing_if = "is_zero")]
     failover_delay_ms: u64 = 0,
         "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::V0_4,

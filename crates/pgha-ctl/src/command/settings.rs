@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use pgha_core::settings::SLOT_PREFIX;
 use pgha_core::settings::display_value;
+use pgha_core::settings::{SLOT_PREFIX, is_set_by_formation};
 use pgha_proto::json::outcome::{SettingsChange, SettingsEntry, Trial};
 use pgha_proto::v1;
 use pgha_proto::v1::{ChangedSetting, SettingsReply as Settings};
@@ -246,7 +246,7 @@ fn format_setting<'a>(settings: &'a Settings, key: &str) -> &'a str {
 
 fn text(settings: &Settings) -> String {
     let rows = settings.values.iter().map(|(key, value)| {
-        let is_changed = settings.changed.contains(key);
+        let is_changed = settings.changed.contains(key) && !is_set_by_formation(key, value);
         let by = if is_changed { "non-default" } else { "default" };
         [key.as_str(), display_value(key, value), by]
     });

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::report::{BackupReport, BackupSummary, RestoreTest};
+use pgha_core::settings::is_set_by_formation;
 use pgha_node::context::Context;
 use pgha_proto::json::status::Status;
 use pgha_proto::v1;
@@ -59,6 +60,12 @@ impl WebUi {
             .service
             .settings(Request::new(v1::SettingsRequest::default()));
         let mut settings = reply.await.ok()?.into_inner();
+        let values = &settings.values;
+        settings.changed.retain(|key| {
+            !values
+                .get(key)
+                .is_some_and(|it| is_set_by_formation(key, it))
+        });
         redact(&mut settings.values);
         Some(settings)
     }
