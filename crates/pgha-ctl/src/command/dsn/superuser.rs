@@ -20,9 +20,12 @@ pub(super) fn environment(
     args: &PsqlArgs,
     dsn: &str,
 ) -> Vec<(&'static str, String)> {
-    let data_dir = local_data_dir(session).filter(|_| !chooses_role(args) && would_prompt(dsn));
-    let Some(data_dir) = data_dir else {
+    let (data_dir, of_container) = (local_data_dir(session), container_login(session));
+    if data_dir.is_none() && of_container.is_empty() || chooses_role(args) || !would_prompt(dsn) {
         return Vec::new();
+    }
+    let Some(data_dir) = data_dir else {
+        return of_container;
     };
     let mut variables = vec![("PGUSER", SUPERUSER.to_owned())];
     match read_password(&data_dir) {
@@ -37,6 +40,31 @@ pub(super) fn environment(
         }
     }
     variables
+}
+
+/// In the image, where `docker exec` runs as root: the superuser, and its password if the container
+/// has it and runs the member that the command talks to.
+fn container_login(session: &Session) -> Vec<(&'static str, String)> {
+    let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
+    if variable("PG_MAJOR").is_none() {
+        return Vec::new();
+    }
+    let user = variable("POSTGRES_USER").unwrap_or_else(|| SUPERUSER.to_owned());
+    let password = variable("POSTGRES_PASSWORD").or_else(|| {
+        let file = variable("POSTGRES_PASSWORD_FILE")?;
+        Some(
+            pgha_input::read_password(file.as_ref())
+                .ok()?
+                .expose()
+                .to_owned(),
+        )
+    });
+    let is_local = session
+        .endpoints
+        .iter()
+        .all(|it| it.to_string() == "127.0.0.1:7400");
+    let password = password.filter(|_| is_local).map(|it| ("PGPASSWORD", it));
+    [("PGUSER", user)].into_iter().chain(password).collect()
 }
 
 /// The data directory of the member that the command talks to, if the caller can read it. The
