@@ -104,7 +104,11 @@ impl Content {
 
 /// Whether the file was made for Patroni or Governor.
 pub(crate) fn is_patroni(entries: &[(String, Node)]) -> bool {
-    entries.iter().any(|(name, _)| name == MARKER_SECTION)
+    entries.iter().any(|(name, node)| match node {
+        // In a container, all the rest often comes from the environment.
+        Node::Map(keys) if name == "bootstrap" => keys.iter().any(|(key, _)| key == "dcs"),
+        _ => name == MARKER_SECTION,
+    })
 }
 
 /// Translates Patroni's `entries`. The keys of pgha in the same file, `own`, take precedence.

@@ -46,6 +46,14 @@ tags:
 ";
 
 #[test]
+fn a_file_with_only_the_bootstrap_section_is_patronis() {
+    let file = "bootstrap: {dcs: {synchronous_mode: true}}";
+    let config = load(PEERS, &[("PATRONI_NAME", "n1")], file).expect("accepted");
+    assert!(config.is_patroni);
+    assert_eq!(config.name.as_str(), "n1");
+}
+
+#[test]
 fn patroni_file_is_translated() {
     let config = load(PEERS, &[], PATRONI).expect("accepted");
     for (key, wanted) in [
