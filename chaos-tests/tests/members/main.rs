@@ -39,6 +39,7 @@ mod migration;
 mod mix;
 mod operations;
 mod operator_mistakes;
+mod own_archive;
 mod parameters;
 mod patroni_tools;
 mod pooler;

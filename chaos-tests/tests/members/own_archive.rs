@@ -1,0 +1,148 @@
+//! The user's own `archive_command` and `restore_command`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
+
+use crate::helpers::{
+    TIMEOUT, assert_prints, finish_converged, metric_of, path_string, primary_first, until_logged,
+    until_rows,
+};
+
+/// Starts members whose commands find the returned archive only in their environment.
+async fn cluster(members: usize) -> Result<(Cluster, PathBuf)> {
+    let options = ClusterOptions::new(members)
+        .initial("postgres.parameters.max_slot_wal_keep_size", "64MB")
+        .initial("postgres.parameters.wal_keep_size", "0");
+    let mut cluster = Cluster::prepare(options)?;
+    let archive = cluster.scratch.path().join("archive");
+    cluster.account.create_dir(&archive, 0o700)?;
+    for member in &mut cluster.members {
+        member
+            .environment
+            .push(("WALG_FILE_PREFIX".to_owned(), path_string(&archive)));
+        for parameter in [
+            "archive_mode=on",
+            r#"archive_command=! env | grep -q ^PGHA_ && cp %p "${WALG_FILE_PREFIX:?}/%f""#,
+            r#"restore_command=cp "$WALG_FILE_PREFIX"/'%f' %p"#,
+        ] {
+            member
+                .flags
+                .extend(["--pg-parameters", parameter].map(str::to_owned));
+        }
+    }
+    cluster.restart_stopped()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    cluster
+        .read_write("n1")?
+        .run("CREATE TABLE notes (i int)")
+        .await?;
+    Ok((cluster, archive))
+}
+
+/// Adds a row, and writes WAL until no member has that of the row any more.
+async fn outrun(cluster: &Cluster) -> Result<()> {
+    let port = cluster.read_write("n1")?;
+    let insert =
+        "INSERT INTO notes VALUES (1) RETURNING pg_walfile_name(pg_current_wal_insert_lsn())";
+    let file: String = port.value(insert).await?;
+    let kept = format!(
+        "SELECT count(*) FROM pg_ls_waldir() WHERE name ~ '^.{{24}}$' AND name <= '{file}'"
+    );
+    wait::until("the removal of the WAL", TIMEOUT, || async {
+        port.run("SELECT pg_logical_emit_message(true, '', ''), pg_switch_wal()")
+            .await?;
+        port.run("CHECKPOINT").await?;
+        ensure!(port.value::<i64>(&kept).await? == 0);
+        Ok(())
+    })
+    .await
+}
+
+/// Promotes a copy of stopped data, and returns the directory with its WAL.
+fn promote_a_copy(cluster: &Cluster, data: &Path) -> Result<PathBuf> {
+    let copy = cluster.scratch.path().join("copy");
+    process::run_ok(Command::new("cp").arg("-a").args([data, &copy]))?;
+    fs::rename(copy.join("standby.signal"), copy.join("recovery.signal"))?;
+    let script = r#"echo 'INSERT INTO notes SELECT generate_series(1, 99)' |
+        "$0" --single -D "$1" -c restore_command=false -c archive_mode=off -c synchronous_commit=local postgres"#;
+    let mut postgres = cluster.account.command("sh", None);
+    process::run_ok(
+        postgres
+            .args(["-c", script])
+            .args([&plain::binaries()?.join("postgres"), &copy]),
+    )?;
+    Ok(copy.join("pg_wal"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_catches_up_from_the_archive_but_not_from_another_history() -> Result<()> {
+    let (cluster, archive) = cluster(3).await?;
+    let [_, next, name] = primary_first(&cluster).await?;
+    let (ctl, member) = (cluster.ctl(), cluster.member(&name)?);
+    let canary = member.postgres_directory().join("canary");
+    fs::write(&canary, "")?;
+    ctl.run_ok(&["stop", "--yes", &name]).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", &next]).await?;
+    outrun(&cluster).await?;
+    ctl.run_ok(&["start", "--no-wait", &name]).await?;
+    until_rows(&cluster, "notes", 1).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    until_logged(member, "replayed the WAL that restore_command provided").await?;
+    ensure!(canary.exists(), "{name} was re-cloned");
+
+    // Another server archives a timeline with the number that the cluster uses next (P7).
+    ctl.run_ok(&["stop", "--yes", &name]).await?;
+    let foreign = promote_a_copy(&cluster, &member.postgres_directory())?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
+    outrun(&cluster).await?;
+    let replace = r#"rm "$1"/00000003*; cp -p "$0"/00000003* "$1""#;
+    process::run_ok(
+        Command::new("sh")
+            .args(["-c", replace])
+            .args([&foreign, &archive]),
+    )?;
+    ctl.run_ok(&["start", "--no-wait", &name]).await?;
+    until_rows(&cluster, "notes", 2).await?;
+    ensure!(
+        member.log_text().matches("replayed the WAL that").count() == 2,
+        "{}",
+        member.log_text()
+    );
+    ensure!(!canary.exists(), "{name} has kept data of another history");
+    finish_converged(cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failing_archiver_is_a_problem_within_two_minutes() -> Result<()> {
+    const PROBLEM: &str = "archive_command fails on";
+    let (cluster, archive) = cluster(1).await?;
+    let (ctl, away) = (cluster.ctl(), archive.with_extension("away"));
+    fs::rename(&archive, &away)?;
+    let switch = "INSERT INTO notes VALUES (1); SELECT pg_switch_wal()";
+    cluster.read_write("n1")?.run(switch).await?;
+    wait::until("the problem", Duration::from_secs(120), || async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_prints(&ctl, &["status"], &[PROBLEM]).await
+    })
+    .await?;
+    let checked = ctl.run(&["check"]).await?.stdout;
+    ensure!(
+        checked.contains("CRITICAL") && checked.contains(PROBLEM),
+        "{checked}"
+    );
+    ensure!(metric_of(&cluster, "n1", "pgha_archive_wait_seconds").await? >= 60);
+    fs::rename(&away, &archive)?;
+    cluster.read_write("n1")?.run(switch).await?;
+    wait::until("the recovery", TIMEOUT, || async {
+        ensure!(!ctl.run_ok(&["status"]).await?.stdout.contains(PROBLEM));
+        Ok(())
+    })
+    .await?;
+    cluster.finish();
+    Ok(())
+}
