@@ -51,6 +51,7 @@ mod readiness;
 mod recovery;
 mod rejoin;
 mod released;
+mod reload;
 mod restarted;
 mod service;
 mod sessions;
