@@ -119,7 +119,7 @@ missing() {
     have go || echo "golang-go runs the Go client"
     [ -e /usr/share/gocode/src/github.com/lib/pq ] || echo "golang-github-lib-pq-dev the lib/pq driver"
     missing_managers "$(postgresql_major)"
-    [ "$purpose" = bench ] || return 0
+    have barman-cloud-wal-archive || echo "barman-cli-cloud an archiver that takes its credentials from the environment"
     have etcd || echo "etcd-server Patroni's store (not started as a service)"
     /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || echo "python3-venv an environment for Patroni"
 }
@@ -227,7 +227,7 @@ main() {
     esac
     require_rust
     install_missing
-    [ "$purpose" != bench ] || install_patroni
+    [[ $purpose != @(test|bench) ]] || install_patroni
 }
 
 main "$@"

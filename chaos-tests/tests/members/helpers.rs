@@ -304,3 +304,16 @@ pub(crate) async fn metric_of(cluster: &Cluster, name: &str, metric: &str) -> an
     let value = http::metric(&text, metric).with_context(|| format!("no {metric} in {text}"))?;
     Ok(value as u64)
 }
+
+pub(crate) fn fetch_minio() -> anyhow::Result<std::path::PathBuf> {
+    let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("minio");
+    let binary = prefix.join("bin/minio");
+    if !binary.exists() {
+        pgha_harness::process::run_ok(
+            std::process::Command::new("micromamba")
+                .args(["create", "-yq", "-c", "conda-forge", "minio-server", "-p"])
+                .arg(prefix),
+        )?;
+    }
+    Ok(binary)
+}

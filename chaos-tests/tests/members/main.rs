@@ -41,6 +41,7 @@ mod operations;
 mod operator_mistakes;
 mod own_archive;
 mod parameters;
+mod patroni_move;
 mod patroni_tools;
 mod pooler;
 mod ports;

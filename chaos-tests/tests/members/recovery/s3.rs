@@ -1,33 +1,22 @@
 //! Backup and restore with MinIO over TLS, through an outage of that server.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::Result;
 use pgha_harness::account::Certificate;
 use pgha_harness::options::{Addresses, Ports};
-use pgha_harness::process::{KillOnDrop, run_ok};
+use pgha_harness::process::KillOnDrop;
 use pgha_harness::{Cluster, skip, wait};
 use serde_json::Value;
 
 use super::{COUNT, boot, ctl, options, power_off, restore_from, until_finding};
 use crate::backup::enable_backups;
-use crate::helpers::{TIMEOUT, kill_primary, path_string, until_logged, until_prints, until_rows};
+use crate::helpers::{
+    TIMEOUT, fetch_minio, kill_primary, path_string, until_logged, until_prints, until_rows,
+};
 use crate::standby_cluster::{insert_rows, prepare_source};
-
-fn fetch_minio() -> Result<PathBuf> {
-    let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("minio");
-    let binary = prefix.join("bin/minio");
-    if !binary.exists() {
-        run_ok(
-            Command::new("micromamba")
-                .args(["create", "-yq", "-c", "conda-forge", "minio-server", "-p"])
-                .arg(prefix),
-        )?;
-    }
-    Ok(binary)
-}
 
 async fn start_minio(binary: &Path, root: &Path, at: &Addresses) -> Result<KillOnDrop> {
     let mut minio = Command::new(binary);
