@@ -25,24 +25,3 @@ spec:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 {{- end }}
-{{- if include "pgha.certificate" . }}
----
-# PostgreSQL reads a renewed certificate when it is told to.
-apiVersion: batch/v1
-kind: CronJob
-metadata:
-  name: {{ $name }}-reload
-  labels:
-    {{- include "pgha.labels" . | nindent 4 }}
-spec:
-  schedule: "17 3 * * *"
-  concurrencyPolicy: Forbid
-  successfulJobsHistoryLimit: 1
-  failedJobsHistoryLimit: 1
-  jobTemplate:
-    spec:
-      backoffLimit: 2
-      template:
-        spec:
-          {{- include "pgha.ctlPod" (dict "root" . "script" "pgha-ctl reload" "arguments" list) | nindent 10 }}
-{{- end }}
