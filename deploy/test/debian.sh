@@ -184,7 +184,7 @@ backups() {
     on "$1" 'install -o postgres -m 600 /dev/stdin /etc/pgha/notify.yml' <<<'- script: /bin/true'
 }
 everywhere backups
-for host in $(in_turn); do typed "$host" "$(block 'Change the configuration')"; done
+for host in $(in_turn); do typed "$host" "$(block 'Restart the sidecar')"; done
 typed db1 "$(block 'Set up backups' 2)"
 soon on db1 'pgha-ctl backup list | grep " full "'
 
@@ -262,8 +262,7 @@ on db4 'systemctl disable --now pgha-proxy && ! pgrep --exact pgha && systemctl 
 
 say "one more member"
 typed db1 "$(page 'pgha-ctl member add')"
-on db1 'cat /var/lib/pgha/secret' | on db4 'umask 077; cat >/root/secret'
-on db4 "$(page 'pgha setup --join') --yes" >/dev/null
+on db1 'cat /var/lib/pgha/secret' | on db4 "$(grep -o 'pgha setup .*-file -' "$scratch/db1.log")" >/dev/null
 on db1 'pgha-ctl wait && pgha-ctl status'
 [ "$(sql db4 'select count(*) from t')" = 2 ]
 
