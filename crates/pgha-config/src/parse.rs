@@ -156,9 +156,7 @@ pub(crate) fn parse(
 
 /// Docker passes the quotes, comments and trailing spaces of an env file on as part of the value.
 fn env_file_syntax(resolver: &Resolver, key: &'static str) -> Option<ConfigError> {
-    let text = resolver
-        .text(key)
-        .filter(|_| resolver.source(key) == Source::Environment)?;
+    let text = resolver.text(key)?;
     let is_doubtful = text.starts_with(['"', '\'']) || text.trim() != text || text.contains(" #");
     let why = "quotes, a comment or surrounding spaces are part of the value: remove them";
     is_doubtful.then(|| resolver.refusal(key, why))

@@ -48,6 +48,14 @@ fn a_key_that_used_to_be_ignored_does_not_hide_the_data() {
 }
 
 #[test]
+fn the_syntax_of_an_env_file_is_no_part_of_a_site() {
+    for site in ["\"east\"", "east # Frankfurt", "east\u{a0}"] {
+        let refused = load(&member(true).1, &[("PGHA_SITE", site)], "");
+        assert_contains(&refusal(refused), "site");
+    }
+}
+
+#[test]
 fn an_image_version_in_pgha_tag_is_only_a_warning() {
     for (is_new, value, is_accepted) in [
         (true, "0.4.0", true),
