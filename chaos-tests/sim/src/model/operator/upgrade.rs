@@ -66,12 +66,18 @@ impl World {
     }
 
     /// The change by which an operator accepts the serving version after the last fault. An upgrade
-    /// in progress must finish on its own, unless it waits for a permanently broken member.
+    /// in progress must finish on its own, unless it waits for a permanently broken member, or for
+    /// the operator's request to cut over.
     pub(super) fn upgrade_acceptance(&self) -> Option<Change> {
         let upgrade = self.truth.upgrade.as_ref().filter(|it| it.is_live())?;
         let (index, why) = (upgrade.index, "an operator accepted it".to_owned());
         let is_due = upgrade.stage == Stage::Switched || self.broken_member.is_some();
-        is_due.then_some(Change::Upgrade(UpgradeStep::End { index, why }))
+        let step = match is_due {
+            true => UpgradeStep::End { index, why },
+            false if upgrade.deferred => UpgradeStep::Proceed { index },
+            false => return None,
+        };
+        Some(Change::Upgrade(step))
     }
 
     /// May inject an extra fault, since a cutover is too short for planned faults to hit it.
