@@ -93,11 +93,15 @@ fn header(status: &Status) -> String {
         let to = to.unwrap_or("the best replica");
         format!("\nA switchover to {to} is scheduled for {at}")
     });
+    let no_primary = match status.reason.as_deref() == Some(Reason::StandbyCluster.code()) {
+        true => "none (standby cluster)",
+        false => "NONE",
+    };
     format!(
         "Cluster {}: primary {}, quorum {quorum}, replication {mode}{open}{paused}\n\
          Timeline {}, epoch {}, Raft leader {}, feature level {}, reported by {}{planned}{}",
         status.cluster,
-        status.primary.as_deref().unwrap_or("NONE"),
+        status.primary.as_deref().unwrap_or(no_primary),
         output::cell(status.timeline),
         output::cell(status.epoch),
         output::cell(status.raft.leader.as_ref()),
