@@ -27,7 +27,7 @@ async fn cluster(members: usize) -> Result<(Cluster, PathBuf)> {
             .push(("WALG_FILE_PREFIX".to_owned(), path_string(&archive)));
         for parameter in [
             "archive_mode=on",
-            r#"archive_command=! env | grep -q ^PGHA_ && cp %p "${WALG_FILE_PREFIX:?}/%f""#,
+            r#"archive_command=! env | grep -q ^PGHA_ && cp "$PGDATA"/%p "${WALG_FILE_PREFIX:?}/%f""#,
             r#"restore_command=cp "$WALG_FILE_PREFIX"/'%f' %p"#,
         ] {
             member

@@ -68,7 +68,7 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
             ("wal_retrieve_retry_interval", "1s"),
         ]);
     let mut postgres = Command::new(server.installation().binary("postgres"));
-    postgres.env_clear().envs(postgres_environment());
+    postgres.env_clear().envs(postgres_environment(data_dir));
     let spawned = postmaster.spawn(postgres.kill_on_drop(true), data_dir, &log);
     let mut postgres = spawned.map_err(|error| error.to_string())?;
     let ended = unless_cancelled(job, watch(job, &mut postgres, &calls)).await;

@@ -1,6 +1,7 @@
 //! The environment of PostgreSQL, which `archive_command` and `restore_command` inherit.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// Prefixes of variables that configure an HA manager, and so may hold its secrets.
 const MANAGER_PREFIXES: [&str; 5] = ["PGHA_", "PATRONI_", "POSTGRES_", "REPLICATION_", "ETCD"];
@@ -21,12 +22,14 @@ const WITHHELD: [&str; 9] = [
 ];
 
 /// The sidecar's environment without pgha's secrets.
-pub fn postgres_environment() -> BTreeMap<String, String> {
+pub fn postgres_environment(data_dir: &Path) -> BTreeMap<String, String> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut environment: BTreeMap<_, _> =
         variables.filter(|(name, _)| is_inherited(name)).collect();
     environment.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
+    // As `pg_ctl` does. In a container, the sidecar's own value is the whole volume.
+    environment.insert("PGDATA".to_owned(), data_dir.display().to_string());
     environment
 }
 

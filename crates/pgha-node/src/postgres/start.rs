@@ -121,7 +121,7 @@ fn plan(
     if let Some(own_file) = server.sanitize_config_files() {
         command.args.extend(["-c".to_owned(), own_file]);
     }
-    let mut env = postgres_environment();
+    let mut env = postgres_environment(&server.layout.data_dir);
     env.extend(server.reserve_library_env().into_iter().flatten());
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
