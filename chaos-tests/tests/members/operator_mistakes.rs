@@ -82,7 +82,7 @@ async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
     ended.args(["x509", "-days", "0", "-in"]).arg(&certificate);
     ended.arg("-signkey").arg(&key);
     fs::write(&certificate, ended.output()?.stdout)?;
-    let words = [&path_string(&certificate), "expired on", "pgha-ctl reload"];
+    let words = [&path_string(&certificate), "expired on", "renew"];
     until_prints(&cluster.ctl(), &["status"], &words).await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
     assert!(doctor.contains("warning  ssl_cert_file on n"), "{doctor}");
