@@ -66,6 +66,7 @@ const NOT_IN_THE_CAMPAIGN: &[(&str, &[&str])] = &[
             "upgrade postgres back",
             "upgrade postgres cancel",
             "upgrade postgres compare",
+            "upgrade postgres cutover",
         ],
     ),
 ];
