@@ -67,7 +67,7 @@ export function members({ status, reasons }) {
     return element("tr", { class: member.role === "primary" ? "primary" : null }, [
       element("th", { scope: "row" }, [name]),
       hasSites({ status }) && cell(dash(member.tags.site)),
-      cell(member.role === "none" ? "–" : member.role),
+      cell(member.role === "none" ? "–" : member.role, "role"),
       cell([element("span", { class: good ? null : "bad" }, state), why && element("small", {}, why)]),
       cell(member.role === "primary" || member.lag_bytes === null ? "–" : bytes(member.lag_bytes), "number"),
       cell(dash(member.timeline), "number extra"),
