@@ -59,7 +59,7 @@ impl Consent {
 }
 
 impl Source {
-    /// What operators are told while there is no address.
+    /// The status message while there is no address.
     pub const UNSPECIFIED: &str = "this cluster was formed from standbys, and is read-only: name \
         their primary with `pgha-ctl demote-cluster`, or if that is gone, run `pgha-ctl \
         promote-cluster --source-is-down`";
