@@ -301,7 +301,6 @@ def check_restore(load: Load) -> None:
     """The backup from before the move restores to a time after it."""
     rows = load.rows()
     [target] = query(PRIMARY, "SELECT now()::text")
-    time.sleep(0.5)
     last = max(load.rows())
     [file] = query(PRIMARY, "SELECT pg_walfile_name(pg_switch_wal())")
     until("the WAL is archived", lambda: query(PRIMARY, f"SELECT 1 FROM pg_stat_archiver WHERE last_archived_wal >= '{file}'"))
