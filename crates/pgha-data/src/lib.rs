@@ -6,6 +6,7 @@ pub mod config;
 pub mod control;
 pub mod data_directory;
 pub mod discarded_wal;
+pub mod environment;
 pub mod existing;
 pub mod files;
 pub mod flush_test;

@@ -138,3 +138,10 @@ fn certificate_files_must_be_complete_and_match() {
         --http-token-file @n1.key                       => http.token_file: | expected one token";
     assert_refuses(table, load);
 }
+
+#[test]
+fn postgres_inherits_no_variable_that_holds_a_secret() {
+    for name in secret_variables() {
+        assert!(!pgha_data::environment::is_inherited(&name), "{name}");
+    }
+}

@@ -36,9 +36,6 @@ pub struct PostgresCommand {
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
-    /// Variables to take out of the environment: libpq's and the service manager's, which must
-    /// not reach PostgreSQL's own children.
-    pub env_remove: Vec<String>,
 }
 
 /// PostgreSQL must not or cannot be started.
@@ -60,17 +57,6 @@ pub enum StartError {
     #[error(transparent)]
     Quote(#[from] QuoteError),
 }
-
-const ENV_REMOVE: [&str; 8] = [
-    "NOTIFY_SOCKET",
-    "WATCHDOG_PID",
-    "WATCHDOG_USEC",
-    "LISTEN_FDS",
-    "PGDATA",
-    "PGPORT",
-    "PGPASSWORD",
-    "PGPASSFILE",
-];
 
 /// Fails if a job marker exists (P8).
 pub fn check_no_unfinished_job(layout: &Layout) -> Result<(), StartError> {
@@ -110,7 +96,6 @@ pub fn postgres_command(
     Ok(PostgresCommand {
         program: installation.binary("postgres"),
         args,
-        env_remove: ENV_REMOVE.map(str::to_owned).to_vec(),
     })
 }
 
@@ -346,7 +331,6 @@ mod tests {
         PostgresCommand {
             program: "/bin/postgres".into(),
             args: args.iter().map(|arg| (*arg).to_owned()).collect(),
-            env_remove: Vec::new(),
         }
     }
 

@@ -16,6 +16,7 @@ use super::parameters::UserParameters;
 use super::{
     ManagedSettings, PostgresCommand, StartOptions, disable_rejected_lines, postgres_command,
 };
+use crate::environment::postgres_environment;
 use crate::files::{At, FileError, blocking_io};
 use crate::private_postmaster::PrivatePostmaster;
 use crate::{Installation, Layout, ScratchDir};
@@ -82,9 +83,9 @@ pub async fn try_start(
             limited
         }
     };
-    for name in &command.env_remove {
-        process.env_remove(name);
-    }
+    process
+        .env_clear()
+        .envs(postgres_environment(scratch.path()));
     let mut postmaster = PrivatePostmaster::default();
     postmaster
         .supervise()

@@ -5,13 +5,14 @@ use std::net::TcpListener;
 
 use pgha_core::{Source, SystemIdentifier};
 use pgha_data::config::RESTORE_COMMAND;
+use pgha_data::environment::is_inherited;
 use pgha_data::existing::{AdoptedServer, read_server_settings};
 use pgha_postgres::SourceError;
 use serde::Serialize;
 
 use super::existing::unpreservable_rejects;
 use super::running::Process;
-use crate::postgres::{LocalPostgres, check_own_parameters, is_inherited, probe_source_addresses};
+use crate::postgres::{LocalPostgres, check_own_parameters, probe_source_addresses};
 
 /// Prefixes of the variables that a shell or a service manager sets for every process.
 const USUAL_VARIABLES: &str = "_ HOME INVOCATION_ID JOURNAL_STREAM LANG LC_ LOGNAME MAIL MEMORY_PRESSURE_ \

@@ -8,7 +8,6 @@ mod current_run;
 mod data;
 mod declared_slots;
 mod disk_monitor;
-mod environment;
 mod files;
 mod jobs;
 mod local;
@@ -39,8 +38,6 @@ pub(crate) use clients_first::wait_for_promotion;
 pub use current_run::CurrentRun;
 pub use data::{Inspection, PrimaryRun};
 pub use disk_monitor::DiskMonitor;
-pub(crate) use environment::is_inherited;
-pub use environment::postgres_environment;
 pub use jobs::{
     CatchUp, JobContext, RepositoryClone, check_clone_source, check_clone_space,
     local_clone_options, query_primary, read_summary, run_job,

@@ -15,6 +15,7 @@ use pgha_data::config::{
     check_no_unfinished_job, postgres_command,
 };
 use pgha_data::control::StandbyMinimums;
+use pgha_data::environment::postgres_environment;
 use pgha_data::postmaster::remove_corrupt_lock_files;
 use pgha_data::{
     ControlData, IGNORED_PID, own_config, prepare_primary, prepare_standby, rewound_to,
@@ -24,7 +25,7 @@ use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
 use super::slot_copies::install_slot_copies;
-use super::{LocalPostgres, Worker, postgres_environment};
+use super::{LocalPostgres, Worker};
 
 /// A PostgreSQL that does not answer within this time is not taken over.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,6 +17,7 @@ use pgha_data::config::{
     write_authentication, write_passfile,
 };
 use pgha_data::control::StandbyMinimums;
+use pgha_data::environment::postgres_environment;
 use pgha_data::{
     Cluster, DataDirectory, Layout, effective_user_name, prepare_primary, prepare_standby,
 };
@@ -262,12 +263,11 @@ impl Node {
         let mut spawn = Command::new(&command.program);
         spawn
             .args(&command.args)
+            .env_clear()
+            .envs(postgres_environment(&self.layout.data_dir))
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);
-        for name in &command.env_remove {
-            spawn.env_remove(name);
-        }
         self.process = Some(spawn.spawn().unwrap());
     }
 

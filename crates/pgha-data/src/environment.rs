@@ -18,7 +18,7 @@ const WITHHELD: [&str; 9] = [
     "WATCHDOG_PID",
     "WATCHDOG_USEC",
     // PostgreSQL would ignore a lock file that names this process.
-    pgha_data::IGNORED_PID,
+    crate::IGNORED_PID,
 ];
 
 /// The sidecar's environment without pgha's secrets.
@@ -33,7 +33,8 @@ pub fn postgres_environment(data_dir: &Path) -> BTreeMap<String, String> {
     environment
 }
 
-pub(crate) fn is_inherited(name: &str) -> bool {
+/// Whether PostgreSQL gets this variable of the sidecar's environment.
+pub fn is_inherited(name: &str) -> bool {
     // `PGPASSWORD`, `PGSSLMODE` and the like would apply to replication and to foreign servers.
     let is_libpq = name.starts_with("PG")
         && !["PG_", "PGBACKREST_", "PGPROBACKUP_"]
@@ -59,10 +60,13 @@ mod tests {
         ] {
             assert!(is_inherited(name), "{name}");
         }
-        for name in pgha_config::secret_variables()
-            .chain(["PGPASSWORD", "PGPORT", "REPLICATION_PASSWORD"].map(str::to_owned))
-        {
-            assert!(!is_inherited(&name), "{name}");
+        for name in [
+            "PGHA_SECRET",
+            "PGPASSWORD",
+            "PGPORT",
+            "REPLICATION_PASSWORD",
+        ] {
+            assert!(!is_inherited(name), "{name}");
         }
     }
 }
