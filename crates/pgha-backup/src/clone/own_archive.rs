@@ -104,6 +104,7 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
 
 /// Wraps the command so that it appends each file's name and its exit status to `calls`.
 fn recording(command: &str, calls: &Path) -> String {
+    // Not `shlex`, which may change quotes anywhere: PostgreSQL must still find `%f` and `%p`.
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let calls = quoted(&calls.display().to_string().replace('%', "%%"));
     format!(
