@@ -37,7 +37,14 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
                     last = Some(missing.clone());
                     CtlError::TimedOut(missing)
                 }
-                None => return session.print(&status, format_result),
+                None => {
+                    if let Some(missing) = joining(&status, args.goal) {
+                        note(&format!(
+                            "warning: {missing}; if it is running, see its log"
+                        ));
+                    }
+                    return session.print(&status, format_result);
+                }
             },
             Err(error) => error,
         };

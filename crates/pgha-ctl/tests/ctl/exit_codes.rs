@@ -282,3 +282,12 @@ async fn a_closed_pipe_is_not_a_failure() {
     let result = run_command(command).await;
     assert_eq!((result.code, result.err.as_str()), (0, ""));
 }
+
+/// Scripts add members before they start them, and wait in between.
+#[tokio::test]
+async fn wait_succeeds_with_a_warning_if_an_added_member_does_not_join() {
+    let mut fake = Fake::new();
+    fake.status.admitted = vec!["n4".to_owned()];
+    let err = fake.run(&["wait"], 0).await.err;
+    assert!(err.contains("warning: n4 has not joined yet"), "{err}");
+}
