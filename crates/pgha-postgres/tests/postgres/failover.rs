@@ -26,6 +26,13 @@ async fn fill_slots(session: &Session) {
     panic!("PostgreSQL takes any number of slots");
 }
 
+/// The old primary may have flushed part of a record. Before 13.19, a standby replays nothing until
+/// the new primary has written beyond that part, unless its sidecar restarts it.
+async fn write_beyond_old_timeline(primary: &Node) {
+    let pages = "SELECT pg_logical_emit_message(true, '', repeat('x', 20000))";
+    execute(&primary.client().await, pages).await;
+}
+
 #[test]
 fn failover_end_to_end() {
     common::run(async {
@@ -102,6 +109,7 @@ fn failover_end_to_end() {
         assert!(is_refused, "{again}");
 
         // The other follows, through its slot.
+        write_beyond_old_timeline(&b).await;
         let upstream = c.upstream(&b, Some("pgha_t4_c"));
         let started = Instant::now();
         on_c.set_upstream(&c.layout.data_dir, &mut c.settings, Some(upstream), LIMIT)
@@ -377,6 +385,7 @@ fn sessions_share_the_timeline_of_a_detached_standby_until_it_replays_more() {
         caught_up(&on_a, &b, &mut on_b).await;
         b.stop_receiver(&on_b).await;
         b.promote(&on_b, 1, 2).await;
+        write_beyond_old_timeline(&b).await;
         let upstream = Some(c.upstream(&b, None));
         let followed = on_c.set_upstream(&c.layout.data_dir, &mut c.settings, upstream, LIMIT);
         followed.await.unwrap();
