@@ -12,8 +12,8 @@ use pgha_harness::trial::{self, NoExtraClients, assert_survives};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::helpers::{
-    TIMEOUT, cut_replication, finish_converged, kill_primary, others, primary_first, start_load,
-    stop_and_check_load, until_converged, until_value,
+    TIMEOUT, cut_replication, finish_converged, kill_primary, others, primary_first, set,
+    start_load, stop_and_check_load, until_converged, until_rows, until_value,
 };
 
 /// As long as the targets in docs/performance.md and PostgreSQL's own timeouts require.
@@ -81,6 +81,42 @@ async fn a_promotion_leaves_slots_for_all_and_hands_out_its_history_file() -> an
         cluster.restart_stopped()?;
         cluster.wait_healthy(TIMEOUT).await?;
     }
+    finish_converged(cluster).await
+}
+
+/// The standby would wait for the rest of the record, and the new primary for the standby (P22).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wal_that_ends_within_a_record_blocks_no_commit() -> anyhow::Result<()> {
+    // The WAL writer flushes only whole pages, and this record ends on the next segment's first.
+    const WRITE: &str = "SELECT pg_switch_wal(); \
+        SELECT pg_logical_emit_message(true, '', repeat('x', 2048 * (8192 - 24) + 1000))";
+    const IS_CUT: &str = "SELECT (pg_last_wal_receive_lsn() - '0/0') % 16777216 = 0 \
+        AND pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 16000000";
+    let mut cluster = Cluster::start(3).await?;
+    set(&cluster, &["sync.mode=strict"]).await?;
+    until_converged(&cluster).await?;
+    let [old, one, other] = primary_first(&cluster).await?;
+    let writer = cluster.direct(&old)?.connect(TIMEOUT).await?;
+    writer.run("BEGIN").await?;
+    // Any commit flushes the rest, so this may take several attempts.
+    wait::until("WAL that ends within a record", TIMEOUT, async || {
+        writer.run(WRITE).await?;
+        for name in [&one, &other] {
+            let standby = cluster.direct(name)?;
+            wait::until("the record", Duration::from_secs(3), async || {
+                ensure!(standby.value::<bool>(IS_CUT).await?);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    })
+    .await?;
+    let new = kill_primary(&mut cluster, &old).await?;
+    let write = "CREATE TABLE t AS SELECT 1";
+    cluster.read_write(&new)?.run(write).await?;
+    cluster.member_mut(&old)?.start()?;
+    until_rows(&cluster, "t", 1).await?;
     finish_converged(cluster).await
 }
 

@@ -4,6 +4,7 @@
 //! independently take the same number, with byte-identical files. So the cluster assigns the
 //! numbers, and before a promotion pgha blocks all numbers in between with empty files.
 
+mod abandoned_record;
 mod partial;
 mod short;
 mod switch_points;
@@ -18,6 +19,7 @@ use crate::files::{
     At, FileError, names_in, read_if_present, remove_durably, sync_directory, write_atomically,
 };
 
+pub use abandoned_record::{has_abandoned_record, skip_abandoned_record};
 pub use partial::remove_partial_segments;
 pub use short::keep_first_segment;
 pub use switch_points::switch_points;

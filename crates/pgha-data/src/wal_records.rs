@@ -1,5 +1,5 @@
-//! Reads WAL records (`xlogrecord.h`) as far as PITR needs them: timestamps, table locks and
-//! new tablespaces. `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
+//! Reads WAL records (`xlogrecord.h`) as far as pgha needs them: lengths, timestamps, table locks
+//! and new tablespaces. `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -116,6 +116,40 @@ impl WalFiles {
         (times, is_complete)
     }
 
+    /// Whether the page that begins at `at` has been written.
+    pub(crate) fn has_page(&self, at: Lsn) -> bool {
+        self.page_header(at.0).is_some()
+    }
+
+    /// Whether the record that follows the one ending at `at` continues on a page that is missing.
+    pub(crate) fn is_incomplete(&self, at: Lsn) -> bool {
+        self.record_start(at).is_some_and(|start| {
+            let mut length = [0; 4];
+            self.read_raw(start, &mut length).is_some()
+                && self
+                    .next_record(start, u32::from_ne_bytes(length).into())
+                    .is_none()
+        })
+    }
+
+    /// Like [`Self::is_incomplete`], and also reads the segment to check that a record ends at `at`.
+    pub(crate) fn ends_within(&self, at: Lsn) -> bool {
+        let first = self.first_record(at.0 / self.segment_bytes);
+        let Some((first, start)) = first.zip(self.record_start(at)) else {
+            return false;
+        };
+        let mut last = first;
+        self.is_incomplete(at)
+            && self.visit_range(first, at.0, |record| last = record.at)
+            && !self.visit_range(last, start + 1, |_| ())
+    }
+
+    /// Skips the page header, if there is one at `at`. `None` if the page is missing.
+    fn record_start(&self, at: Lsn) -> Option<u64> {
+        let (first, _) = self.page_header(at.0 - at.0 % WAL_PAGE_BYTES)?;
+        Some(first.max(at.0))
+    }
+
     /// Where the last restore point with this name is in one file.
     pub fn restore_point(&self, number: u64, name: &str) -> Option<Lsn> {
         let mut found = None;
@@ -182,20 +216,19 @@ impl WalFiles {
 
     /// Visits each record of a segment. Returns false if part of it could not be parsed.
     fn visit_segment(&self, number: u64, visit: impl FnMut(&Record)) -> bool {
-        let begin = number * self.segment_bytes;
-        let Some((first, rest)) = self.page_header(begin) else {
-            return false;
-        };
-        // The file may begin with the end of a record.
-        let first = match rest {
-            0 => Some(first),
-            rest => match self.next_record(first, rest) {
-                Some(NextRecord::At(next) | NextRecord::Overwritten(next)) => Some(next),
-                None => None,
-            },
-        };
-        let end = begin + self.segment_bytes;
+        let end = (number + 1) * self.segment_bytes;
+        let first = self.first_record(number);
         first.is_some_and(|first| self.visit_range(first, end, visit))
+    }
+
+    /// Where the first record of a segment begins. The file may begin with the end of another.
+    fn first_record(&self, number: u64) -> Option<u64> {
+        match self.page_header(number * self.segment_bytes)? {
+            (first, 0) => Some(first),
+            (first, rest) => match self.next_record(first, rest)? {
+                NextRecord::At(next) | NextRecord::Overwritten(next) => Some(next),
+            },
+        }
     }
 
     /// Visits each record between two positions; `from` must be the start of a record. Returns

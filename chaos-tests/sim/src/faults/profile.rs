@@ -101,8 +101,8 @@ pub struct Profile {
     pub operations: bool,
     /// The cluster starts with one voter, which then makes the others voters.
     pub begins_alone: bool,
-    /// Some standbys ignore new settings until they are restarted, or keep their WAL receiver until
-    /// they are killed.
+    /// Some standbys ignore new settings or wait in an incomplete record until they are restarted,
+    /// or keep their WAL receiver until they are killed.
     pub ignores_reloads: bool,
     /// Servers have so many sessions that a fast shutdown takes long.
     pub is_large: bool,

@@ -65,6 +65,25 @@ impl World {
         n.health.test_pending_since.get_or_insert(self.now);
     }
 
+    /// Whether the standby's replay waits for the rest of a record that the next timeline abandoned.
+    pub(crate) fn is_at_abandoned_record(&self, node: usize) -> bool {
+        let n = &self.nodes[node];
+        let (Some(postgres), Some(own)) = (&n.postgres, &n.disk.data) else {
+            return false;
+        };
+        let path = n.disk.state.lineage.path_to(own.newest_history);
+        let begins_here = |timeline| {
+            let fork = n.disk.state.lineage.forks.get(timeline);
+            fork.is_some_and(|it| (it.parent, it.fork_lsn) == (own.timeline(), own.end()))
+        };
+        postgres.has_incomplete_record
+            && !postgres.writable
+            && path
+                .iter()
+                .flatten()
+                .any(|(timeline, _)| begins_here(timeline))
+    }
+
     /// Returns true if the standby targets a timeline that `from` does not have. It keeps that
     /// target until it is restarted.
     pub(crate) fn targets_dead_timeline(&self, node: usize, from: usize) -> bool {

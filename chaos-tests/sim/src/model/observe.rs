@@ -184,6 +184,7 @@ impl World {
         let now = self.nodes[node].now(self.now);
         let senders = self.sender_stats(node);
         let attaching = self.attaching_standbys(node);
+        let is_at_abandoned_record = self.is_at_abandoned_record(node);
         self.refresh_lease_view(node);
         self.tick_health(node);
         let n = &mut self.nodes[node];
@@ -261,6 +262,7 @@ impl World {
             lock_holders: Some(self.profile.session_proxies.lock_holders()),
             history_ahead: Some(data.newest_history)
                 .filter(|newest| receiver.is_none() && *newest > data.timeline()),
+            is_at_abandoned_record,
             paused: false,
             is_delayed: false,
             is_replay_blocked: postgres.replayed.is_some(),

@@ -56,6 +56,9 @@ impl World {
             ignores_probes: false,
             ignores_reloads: self.profile.ignores_reloads && id.is_multiple_of(3),
             has_stuck_receiver: self.profile.ignores_reloads && id % 3 == 1,
+            has_incomplete_record: self.profile.ignores_reloads
+                && id % 3 == 2
+                && data.newest_history == data.timeline(),
             idle_sessions: if self.profile.is_large { 1000 } else { 0 },
             shuts_down_until: 0,
             flush_sample: None,

@@ -212,6 +212,10 @@ impl World {
             self.count("not attached: dead timeline");
             return false;
         }
+        if self.is_at_abandoned_record(node) {
+            self.count("not attached: abandoned record");
+            return false;
+        }
         if let Some(postgres) = self.nodes[node]
             .postgres
             .as_mut()

@@ -46,6 +46,8 @@ pub struct Postgres {
     pub ignores_reloads: bool,
     /// Its WAL receiver exits only when killed.
     pub has_stuck_receiver: bool,
+    /// If its WAL ends at a fork that it learns of while it runs, an incomplete record follows.
+    pub has_incomplete_record: bool,
     /// The number of idle sessions, whose exit slows down a fast shutdown.
     pub idle_sessions: u32,
     /// Until when its fast shutdown makes progress.

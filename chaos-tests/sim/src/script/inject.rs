@@ -63,6 +63,7 @@ impl ScriptRunner {
                 self.simulation.world.hang(node);
             }
             Directive::HangReceiver(who) => self.postgres(&who)?.has_stuck_receiver = true,
+            Directive::IncompleteRecord(who) => self.postgres(&who)?.has_incomplete_record = true,
             Directive::Sessions(who, count) => self.postgres(&who)?.idle_sessions = count,
             Directive::Unhang(who) => {
                 let node = self.resolve(&who)?;

@@ -148,6 +148,8 @@ enum Directive {
     WithholdWal(MemberRef),
     /// This member's WAL receiver exits only when killed.
     HangReceiver(MemberRef),
+    /// This member's WAL ends in the middle of a record.
+    IncompleteRecord(MemberRef),
     /// This member's PostgreSQL has this many idle sessions.
     Sessions(MemberRef, u32),
     HealDataDisk(MemberRef),

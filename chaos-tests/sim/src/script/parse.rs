@@ -103,6 +103,7 @@ fn parse_directive(words: &[&str]) -> Option<Directive> {
         ["promote", "twin", "by", "hand"] => Directive::ForkTimeline,
         ["promote", who, "by", "hand"] => Directive::PromoteManually(own(who)),
         ["hang", "receiver", "of", who] => Directive::HangReceiver(own(who)),
+        ["leave", "incomplete", "record", "on", who] => Directive::IncompleteRecord(own(who)),
         ["open", count, "sessions", "on", who] => {
             Directive::Sessions(own(who), count.parse().ok()?)
         }

@@ -60,9 +60,10 @@ pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
 pub use links::{LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT};
 pub use local::{
-    Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
-    ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender, SlotComparison,
-    SlotCopies, SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
+    AbandonedRecord, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
+    Local, LocalGrant, ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender,
+    SlotComparison, SlotCopies, SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream,
+    UserSlot,
 };
 pub use phase_tracker::PhaseTracker;
 pub use plan::unsettled_replication;

@@ -142,6 +142,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         waiting_commit: probe.waiting_commit,
         lock_holders: None,
         history_ahead: None,
+        is_at_abandoned_record: false,
         paused: probe.replay_paused && !settings_too_low,
         is_delayed: probe.startup_wait.as_deref() == Some(APPLY_DELAY_WAIT),
     }

@@ -108,11 +108,14 @@ fn plan(
             // Timeline numbers that were blocked for a promotion that never happened would be taken
             // for the recovery target.
             timeline::unblock_timelines(data_dir, control.newest_timeline())?;
-            timeline::remove_partial_segments(
-                data_dir,
-                control.newest_timeline(),
-                control.wal_segment_bytes,
-            )?;
+            let (own, segment_bytes) = (control.newest_timeline(), control.wal_segment_bytes);
+            timeline::remove_partial_segments(data_dir, own, segment_bytes)?;
+            // On a full disk, the standby still has to start.
+            if settings.pinned_timeline.is_none()
+                && let Err(error) = timeline::skip_abandoned_record(data_dir, own, segment_bytes)
+            {
+                tracing::warn!(%error, "could not skip an incomplete WAL record");
+            }
             Some(control.standby_minimums)
         }
     };

@@ -119,6 +119,9 @@ fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
         decision.why.detail = Some("restarting to leave an abandoned timeline".to_owned());
         return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
     }
+    if restart_to_skip_record(input, record, decision) {
+        return;
+    }
     let Some(since) = input.local.detached_since else {
         slots::reconcile_replica(input, record, decision);
         synchronous::configure(input, decision);
@@ -161,4 +164,24 @@ fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
     }
     // Read the data once more. What it holds decides the next step: follow, rewind or clone.
     begin_job(input, JobKind::DetachAndReadEnd, decision);
+}
+
+/// Restarts a standby whose replay waits at an abandoned record (P22). Returns whether it does.
+fn restart_to_skip_record(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
+    let Some(due) = input.local.abandoned_record.restart_due() else {
+        return false;
+    };
+    decision.wake(input.now, due);
+    // If the primary is gone, a restart would only delay the election.
+    if input.now < due || input.state.paused || primary_report(input, record).is_none() {
+        return false;
+    }
+    stop(input, StopMode::Fast, decision);
+    decision.why.detail = Some("restarting to skip an incomplete WAL record".to_owned());
+    decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
+    true
 }

@@ -1,5 +1,6 @@
 //! What a member sees of its own node.
 
+mod abandoned_record;
 mod commit_wait;
 mod job;
 mod lease;
@@ -30,6 +31,7 @@ use crate::report::{BackupReport, Fetch, PoolReport, RejectedParameter};
 use crate::steps::BlockedTimes;
 use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier, TimelineId};
 
+pub use abandoned_record::AbandonedRecord;
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
 pub use preparation::Preparation;
@@ -104,6 +106,8 @@ pub struct Local {
     pub history_seen: TimelineId,
     /// The value of `history_seen` when PostgreSQL was last started.
     pub history_at_start: TimelineId,
+    /// Whether replay waits for the rest of a record that will never come.
+    pub abandoned_record: AbandonedRecord,
     /// The free space available to PostgreSQL.
     pub free_space: FreeSpace,
     /// When the free-space state last changed.

@@ -146,6 +146,7 @@ impl Local {
         }
         self.failing_since = None;
         self.update_health(&probe);
+        self.abandoned_record.record_probe(&probe);
         if probe.is_delayed {
             self.delayed_at = Some(probe.at);
         }
@@ -255,6 +256,7 @@ impl Local {
         self.binary_replaced = false;
         self.tree = Tree::Empty;
         self.health.forget_postgres();
+        self.abandoned_record.record_exit();
         self.abandoned = None;
         self.hung = false;
         self.starting = false;

@@ -48,6 +48,9 @@ pub struct Probe {
     /// Of a standby without a receiver: the newest timeline beyond its own whose history file it
     /// has.
     pub history_ahead: Option<TimelineId>,
+    /// On a standby: replay has stopped where a new timeline begins, at a record that the old
+    /// timeline has only in part.
+    pub is_at_abandoned_record: bool,
     /// On a standby: an operator has paused replay.
     pub paused: bool,
     /// On a standby: replay is waiting for `recovery_min_apply_delay`.

@@ -243,3 +243,39 @@ fn a_standby_that_awaits_an_abandoned_timeline_is_restarted_once() {
         assert!(!stops(&scene));
     }
 }
+
+#[test]
+fn a_standby_that_waits_at_an_abandoned_record_is_restarted_once() {
+    let mut scene = Scene::new();
+    scene.promote_n3(true);
+    let wait_since = |scene: &mut Scene, since| {
+        scene.run_detached_standby(at(1, 0x1000, &[]));
+        let upstream = super::fixtures::followed(&scene.decide()).expect("it follows");
+        scene.local.set_upstream(upstream, since);
+        scene.local.record_probe(Probe {
+            at: since,
+            is_at_abandoned_record: true,
+            ..scene.local.probe.clone().expect("it runs")
+        });
+    };
+    let data = scene.local.data.clone();
+    wait_since(&mut scene, ago(5));
+    assert!(!stops(&scene), "the primary may be gone");
+    scene.receive(MemberReport {
+        reason: Some(Reason::AwaitsStandbys),
+        ..report_of(3)
+    });
+    assert!(stops(&scene));
+    scene.state.paused = true;
+    assert!(!stops(&scene));
+    scene.state.paused = false;
+    for (is_first, since) in [(false, ago(5)), (true, ago(4))] {
+        scene.local.record_exit();
+        scene.local.set_data(data.clone());
+        if is_first {
+            scene.local.abandoned_record = AbandonedRecord::default();
+        }
+        wait_since(&mut scene, since);
+        assert!(!stops(&scene), "{is_first}");
+    }
+}

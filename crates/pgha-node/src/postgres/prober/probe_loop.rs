@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pgha_core::decide::CATCH_UP_TIMEOUT;
+use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
 use pgha_core::{Mono, TimelineId};
 use pgha_data::control::ControlData;
 use pgha_data::files::blocking_io;
@@ -209,16 +209,13 @@ impl ProbeLoop {
                             tracing::warn!(%error, "could not resume WAL replay");
                         }
                     }
-                    let is_idle = sent_at >= catches_up_until && replayed == probe.replay;
+                    let is_unchanged = replayed == probe.replay;
+                    let is_idle = sent_at >= catches_up_until && is_unchanged;
                     replayed = probe.replay;
                     let mut answer = Box::new(translate(probe, too_low));
                     answer.syncs_slots =
                         self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION;
-                    if answer.in_recovery && answer.receiver.is_none() {
-                        let (data_dir, own) = (&self.server.layout.data_dir, answer.timeline);
-                        answer.history_ahead =
-                            blocking_io(|| timeline::history_ahead(data_dir, own));
-                    }
+                    self.inspect_timelines(&mut answer, is_unchanged);
                     answer.lag = reportable_lag(answer.lag, is_idle);
                     match primary.is_some() && self.shared.watches_locks.load(Ordering::Acquire) {
                         true => answer.lock_holders = locks.poll(&session).await,
@@ -246,6 +243,18 @@ impl ProbeLoop {
             {
                 self.pause(tick::until_next(self.interval(interval))).await;
             }
+        }
+    }
+
+    /// Adds what only a standby's files show. `is_unchanged` means that replay has not advanced.
+    fn inspect_timelines(&self, answer: &mut Probe, is_unchanged: bool) {
+        let (data_dir, own) = (&self.server.layout.data_dir, answer.timeline);
+        if answer.in_recovery && answer.receiver.is_none() {
+            answer.history_ahead = blocking_io(|| timeline::history_ahead(data_dir, own));
+        }
+        if is_unchanged && answer.replayed < answer.received && !answer.paused {
+            answer.is_at_abandoned_record =
+                blocking_io(|| timeline::has_abandoned_record(data_dir, own, answer.replayed));
         }
     }
 
