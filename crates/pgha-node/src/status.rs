@@ -283,7 +283,15 @@ fn explain_missing_primary(
         let grant = reports.report(joined.peers.me()).map(|it| &it.grant);
         grant.is_some_and(|it| it.epoch == epoch && it.promised && !it.silent)
     };
+    let awaits_standbys = |name| {
+        let reports = joined.latest_reports();
+        reports.report(name).and_then(|it| it.reason) == Some(Reason::AwaitsStandbys)
+    };
     let (reason, text) = match &view.state.phase {
+        Phase::Primary(record) if record.opened && awaits_standbys(&record.node) => (
+            Reason::NoPrimary,
+            format!("{} is waiting for a synchronous standby", record.node),
+        ),
         Phase::Primary(record) if record.opened && is_renewed(record.epoch) => {
             let name = &record.node;
             let text = format!(
