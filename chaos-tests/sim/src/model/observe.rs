@@ -157,8 +157,7 @@ impl World {
                 is_restored: data.is_restored,
             }),
         };
-        let has_failed =
-            sidecar.local.start_failures.count > 0 && matches!(found, Data::Cluster(_));
+        let has_failed = sidecar.local.has_failed_inspection() && matches!(found, Data::Cluster(_));
         sidecar.local.set_data(found);
         sidecar.local.unstarted = n.disk.data.as_ref().filter(|_| has_failed).map(|data| {
             let mut position = data.position();

@@ -101,8 +101,8 @@ impl LocalPostgres {
         }
     }
 
-    /// Reads the WAL files of data that PostgreSQL has not started on, or cannot start on. A job that
-    /// has left data unfinished has saved its WAL before.
+    /// Reads the WAL files of data that PostgreSQL has failed to inspect, or cannot start on. A job
+    /// that has left data unfinished has saved its WAL before.
     pub fn read_unstarted(&self, found: &mut Inspection, has_failed: bool) {
         let is_corrupt =
             found.data == Data::Unfinished && !Marker::exists(&self.layout.run_dir).unwrap_or(true);

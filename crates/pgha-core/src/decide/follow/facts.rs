@@ -38,8 +38,6 @@ pub(super) fn is_loss_journaled(input: &Input<'_>) -> bool {
 /// and its loss would then never be reported (P3).
 pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
     let local = input.local;
-    let failure = local.failed.as_ref().map(|failure| &failure.kind);
-    let fails = local.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd);
     let is_late = local.has_had_time_to_answer(input.now);
     // A later primary may lack WAL that this member received before it stopped (P18).
     let is_outdated = local.lineage_checked
@@ -51,7 +49,7 @@ pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
     ((local.lineage_checked || is_late) && !is_outdated)
         || local.lost_wal_end.is_some()
         || input.settled_position().is_some()
-        || fails
+        || local.has_failed_inspection()
 }
 
 pub(super) fn lacks_required_wal(input: &Input<'_>, record: &PrimaryRecord) -> bool {

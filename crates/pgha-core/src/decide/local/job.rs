@@ -226,6 +226,13 @@ impl Local {
         matches!(&self.data, Data::Cluster(data) if data.is_restored)
     }
 
+    /// Whether PostgreSQL has failed to start, or to report where its WAL ends. A re-clone then does
+    /// not wait for it, so the WAL files have to be read instead (P18).
+    pub fn has_failed_inspection(&self) -> bool {
+        let failure = self.failed.as_ref().map(|failure| &failure.kind);
+        self.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd)
+    }
+
     /// The WAL that a rewind or re-clone would drop, as far as it is known.
     pub fn diverged_wal(&self, state: &ClusterState) -> Vec<WalRange> {
         let is_own = |id| Some(id) == state.system_identifier;

@@ -127,7 +127,7 @@ pub struct Local {
     /// The end of WAL from this member's last time as primary, if PostgreSQL can no longer report
     /// it because the data is gone or does not start.
     pub lost_wal_end: Option<(TimelineId, Lsn)>,
-    /// Where the WAL files end, if PostgreSQL does not start on the data. It has no fork ids.
+    /// Where the WAL files end, after [`Self::has_failed_inspection`]. It has no fork ids.
     pub unstarted: Option<(SystemIdentifier, Position)>,
     /// The epoch to whose primary the data was rewound, until the data is consistent.
     pub rewound: Option<Epoch>,

@@ -195,7 +195,7 @@ impl Agent {
             self.has_run_postgres,
         );
         let stop = self.unrecorded_stop.take();
-        let has_failed = self.local.start_failures.count > 0;
+        let has_failed = self.local.has_failed_inspection();
         tokio::task::spawn_blocking(move || {
             let mut found = server.inspect(ended.as_ref(), ran);
             server.read_unstarted(&mut found, has_failed);
