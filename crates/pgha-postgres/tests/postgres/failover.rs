@@ -119,8 +119,12 @@ fn failover_end_to_end() {
         println!("repoint took {:?}", started.elapsed());
         assert_eq!(probe.timeline, four);
         assert_eq!(on_c.fork_rows(LIMIT).await.unwrap(), [(four, fork)]);
-        let slot = on_b.probe(LIMIT).await.unwrap().slots.pop().unwrap();
-        assert!(slot.active_pid.is_some() && slot.physical, "{slot:?}");
+        // The receiver is restarted if replay had begun with an incomplete record.
+        until(&b, &mut on_b, "use of the slot", |probe| {
+            let slot = probe.slots.last();
+            slot.is_some_and(|it| it.active_pid.is_some() && it.physical)
+        })
+        .await;
 
         // The old primary returns with diverged WAL, is rewound, and follows.
         on_b.checkpoint(LIMIT).await.unwrap();
