@@ -295,11 +295,12 @@ fn step_down_for_full_disk(
 
 fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    decision.set_state(Role::Primary, MemberState::Running, None);
     if local.stopping.is_some() {
         // A stop request cannot be withdrawn.
+        decision.set_state(Role::Primary, MemberState::Stopping, None);
         return stop(input, StopMode::Fast, decision);
     }
+    decision.set_state(Role::Primary, MemberState::Running, None);
     synchronous::configure(input, decision);
     if local.gate_open != Some(record.epoch) {
         if synchronous::can_open_gate(input, record) {

@@ -191,3 +191,10 @@ fn nothing_is_started_nor_promoted_while_the_lease_is_being_collected() {
         assert_eq!(actions, [], "epoch {epoch}");
     }
 }
+
+#[test]
+fn a_primary_whose_stop_is_no_longer_wanted_still_reports_it() {
+    let mut scene = serving_with(Vec::new());
+    scene.local.stopping = Some((StopMode::Fast, NOW));
+    assert_eq!(scene.decide().why.state, MemberState::Stopping);
+}
