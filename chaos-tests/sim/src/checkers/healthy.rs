@@ -66,7 +66,10 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     }
     let end = data.end();
     for (index, node) in world.nodes.iter().enumerate() {
-        if index != primary && is_exempt(world, index) {
+        // A member that cannot be promoted still has to stream.
+        let may_be_absent = is_exempt(world, index)
+            && !world.has_permanent_fault(index, PermanentFault::Promotions);
+        if index != primary && may_be_absent {
             continue;
         }
         let Some(sidecar) = &node.sidecar else {
@@ -75,7 +78,9 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
         let good = match node.kind {
             MemberKind::Witness => true,
             MemberKind::Data if index == primary => {
-                sidecar.gate.epoch == record.epoch && sidecar.gate.is_open(node.now(world.now))
+                sidecar.gate.epoch == record.epoch
+                    && sidecar.gate.is_open(node.now(world.now))
+                    && sidecar.why.state != MemberState::Stopping
             }
             MemberKind::Data => {
                 sidecar.why.state == MemberState::Streaming
