@@ -37,10 +37,10 @@ async fn write_beyond_old_timeline(primary: &Node) {
 fn failover_end_to_end() {
     common::run(async {
         let (mut a, mut on_a) = Node::primary("a").await;
-        let client = a.client().await;
-        execute(&client, "CREATE TABLE t (id int); INSERT INTO t VALUES (1)").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
         let (mut c, mut on_c) = Node::standby("c", &a).await;
+        let client = a.client().await;
+        execute(&client, "CREATE TABLE t (id int); INSERT INTO t VALUES (1)").await;
 
         let probe = until(&a, &mut on_a, "two standbys", |probe| {
             let senders = probe.walsenders.iter();
