@@ -16,6 +16,13 @@ use crate::Installation;
 
 /// The WAL page size of every packaged PostgreSQL (`XLOG_BLCKSZ`).
 pub const WAL_PAGE_BYTES: u64 = 8192;
+/// Each page begins with a header, the first page of a segment with a longer one
+/// (`xlog_internal.h`).
+pub const PAGE_HEADER_BYTES: u64 = 24;
+/// The size of the long header on the first page of a segment.
+pub const SEGMENT_HEADER_BYTES: u64 = 40;
+/// Records begin at multiples of this (`MAXIMUM_ALIGNOF`).
+pub const ALIGNMENT_BYTES: u64 = 8;
 
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 

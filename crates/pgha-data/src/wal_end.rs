@@ -13,20 +13,14 @@ use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use crate::Installation;
 use crate::files::{At as _, FileError, names_in};
 use crate::segment::{
-    WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name, segment_number, waldump,
+    ALIGNMENT_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES, WAL_PAGE_BYTES, first_missing,
+    segment_bytes, segment_name, segment_number, waldump,
 };
 use crate::timeline::read_history;
 
-/// Each page begins with a header, the first page of a segment with a longer one
-/// (`xlog_internal.h`).
-pub const PAGE_HEADER_BYTES: u64 = 24;
-/// The size of the long header on the first page of a segment.
-pub const SEGMENT_HEADER_BYTES: u64 = 40;
 /// The offset of the page size in the header of a segment
 /// (`XLogLongPageHeaderData.xlp_xlog_blcksz`).
 const PAGE_SIZE_OFFSET: u64 = 36;
-/// Records begin at multiples of this (`MAXIMUM_ALIGNOF`).
-pub const ALIGNMENT_BYTES: u64 = 8;
 
 /// The end of WAL was not found.
 #[derive(Debug, thiserror::Error)]

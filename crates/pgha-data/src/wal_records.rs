@@ -12,8 +12,10 @@ use std::path::{Path, PathBuf};
 use pgha_core::Lsn;
 
 use crate::files::{At, FileError, names_in};
-use crate::segment::{WAL_PAGE_BYTES, segment_bytes, segment_number};
-use crate::wal_end::{ALIGNMENT_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::segment::{
+    ALIGNMENT_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES, WAL_PAGE_BYTES, segment_bytes,
+    segment_number,
+};
 
 const RECORD_HEADER_BYTES: usize = 24;
 /// A record's header, the lengths of its parts, and the beginning of its data.

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use pgha_core::{Lsn, TimelineId};
 
 use crate::files::{At, blocking_io};
-use crate::segment::{WAL_PAGE_BYTES, segment_bytes, segment_name};
-use crate::wal_end::{self, ALIGNMENT_BYTES, WalEndError};
+use crate::segment::{ALIGNMENT_BYTES, WAL_PAGE_BYTES, segment_bytes, segment_name};
+use crate::wal_end::{self, WalEndError};
 use crate::{Installation, Layout};
 
 const PAGE_BYTES: usize = WAL_PAGE_BYTES as usize;
