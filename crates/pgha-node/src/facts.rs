@@ -66,10 +66,13 @@ fn reload_renewed_certificate(node: &Node, watched: &mut WatchedFiles) {
     let files: Vec<_> = files
         .flat_map(|it| [it, server.layout.data_dir.join(key)])
         .collect();
-    if files != watched.files() {
-        *watched = WatchedFiles::new(files);
-    } else if watched.have_changed() {
-        tracing::info!("reloading PostgreSQL after a change of {files:?}");
+    // New files may have been renewed between PostgreSQL's first read and this one.
+    let are_new = files != watched.files();
+    if are_new {
+        *watched = WatchedFiles::new(files.clone());
+    }
+    if !files.is_empty() && (are_new || watched.have_changed()) {
+        tracing::info!("reloading PostgreSQL, so that it uses the current {files:?}");
         node.send(Event::Reload);
     }
 }
