@@ -163,8 +163,11 @@ sql db2 'create table t(i int); insert into t values (1)'
 typed db1 "$(page 'pgha-ctl settings set sync.mode')"
 
 say "encrypting"
-openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=db -addext subjectAltName=DNS:db1,DNS:db2,DNS:db3 \
-    -keyout "$scratch/db.key" -out "$scratch/db.crt" 2>/dev/null
+issue() {
+    openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=db -addext subjectAltName=DNS:db1,DNS:db2,DNS:db3 \
+        -keyout "$scratch/db.key" -out "$scratch/db.crt" 2>/dev/null
+}
+issue
 certificate() {
     on "$1" 'cat >/etc/ssl/db.crt' <"$scratch/db.crt"
     on "$1" 'cat >/etc/ssl/private/db.key' <"$scratch/db.key"
@@ -176,7 +179,10 @@ typed db1 "$(block 'Enable TLS' 4)"
 connects() { on db1 "PGPASSWORD=$password psql 'host=$1 user=postgres sslrootcert=/etc/ssl/db.crt sslmode=$2' -c SELECT" >/dev/null 2>&1; }
 soon connects db2 verify-full
 soon fails connects db2 disable
-typed db1 "$(quoted 'pgha-ctl reload')"
+say "renewing the certificate, without a reload"
+issue
+everywhere certificate
+soon connects db2 verify-full
 
 say "backups and notifications"
 backups() {
