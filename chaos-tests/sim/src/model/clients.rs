@@ -109,8 +109,9 @@ impl World {
             return waiting.push(Event::Acknowledge(session));
         }
         if end.is_none_or(|end| !self.is_commit_released(node, end)) {
-            let ended = self.nodes[node].postgres.as_ref().map(|p| p.id) != Some(session.postgres);
-            if !ended {
+            let postgres = self.nodes[node].postgres.as_mut();
+            if let Some(postgres) = postgres.filter(|it| it.id == session.postgres) {
+                postgres.waiting_commits.extend(end);
                 let again = self.random_delay(30, 200);
                 self.queue
                     .push(self.now + again, Event::Acknowledge(session));

@@ -177,6 +177,25 @@ impl World {
         }
     }
 
+    /// Forgets the commits that the standbys have released, and identifies the oldest other one.
+    fn oldest_waiting_commit(&mut self, node: usize) -> Option<i64> {
+        loop {
+            let end = *self.nodes[node]
+                .postgres
+                .as_ref()?
+                .waiting_commits
+                .first()?;
+            if !self.is_commit_released(node, end) {
+                return end.0.try_into().ok();
+            }
+            self.nodes[node]
+                .postgres
+                .as_mut()?
+                .waiting_commits
+                .pop_first();
+        }
+    }
+
     /// Probes PostgreSQL once.
     pub fn probe_now(&mut self, node: usize) {
         let unseen = self.is_mutant(Mutant::HandPromotionUnseen);
@@ -184,6 +203,7 @@ impl World {
         let senders = self.sender_stats(node);
         let attaching = self.attaching_standbys(node);
         let is_at_abandoned_record = self.is_at_abandoned_record(node);
+        let waiting_commit = self.oldest_waiting_commit(node);
         self.refresh_lease_view(node);
         self.tick_health(node);
         let n = &mut self.nodes[node];
@@ -265,7 +285,7 @@ impl World {
             paused: false,
             is_delayed: false,
             is_replay_blocked: postgres.replayed.is_some(),
-            waiting_commit: None,
+            waiting_commit,
             idle_xmin_slots: Vec::new(),
             attaching,
         };

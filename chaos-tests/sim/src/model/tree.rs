@@ -1,6 +1,6 @@
 //! The processes that outlive a sidecar: PostgreSQL and its guard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::continuity::RecoveryEnd;
 use pgha_core::decide::StopMode;
@@ -30,6 +30,8 @@ pub struct Postgres {
     pub writable: bool,
     /// Where it left recovery, unless it was promoted manually.
     pub recovery_end: Option<RecoveryEnd>,
+    /// Where the commits end that have had to wait for a standby.
+    pub waiting_commits: BTreeSet<Lsn>,
     /// The requested stop mode, if any.
     pub stopping: Option<StopMode>,
     /// It answers no query, and exits only when killed.
