@@ -152,9 +152,13 @@ impl Synchronized {
     /// caught-up status.
     pub(super) fn record_probe(&mut self, probe: &Probe, lease: &LeaseView, latency: Duration) {
         let is_interrupted = lease.is_interrupted(probe.at);
+        let was_blocked = self.wait.has_waiter() && self.lacks_standbys();
         self.record_wait(probe, lease, latency);
         self.begun_at.get_or_insert(probe.received);
         self.record_progress(probe, is_interrupted);
+        if was_blocked && !self.lacks_standbys() {
+            self.unblocked_at = probe.at;
+        }
         self.recent_lsns.push_back((probe.at, probe.received));
         while let Some((at, _)) = self.recent_lsns.get(1)
             && probe.at.since(*at) >= STANDBY_LAG_MAX + latency
@@ -235,7 +239,6 @@ impl Synchronized {
                 unchanged.unwrap_or((position, probe.at)),
             )
         };
-        let was_blocked = self.lacks_standbys();
         let set = self.newest();
         for (name, flushed) in probe.attaching.iter().filter(|it| set.lists(&it.0)) {
             // Connecting again is no progress.
@@ -248,9 +251,6 @@ impl Synchronized {
             }
         }
         self.progress = probe.senders.iter().map(progress).collect();
-        if was_blocked && !self.lacks_standbys() {
-            self.unblocked_at = probe.at;
-        }
     }
 
     fn lacks_standbys(&self) -> bool {

@@ -83,23 +83,31 @@ fn commits_after_a_stop_request_are_no_downtime() {
 
 #[test]
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
-    let (mut scene, _) = handing_over();
-    scene.state.level = crate::Level::V0_5;
-    let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
-    scene.local.synchronous.record_start(set, true);
-    scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
-    let returned = Sender {
-        standby: name(3),
-        priority: Some(1),
-        ..Sender::default()
-    };
-    for (senders, expected) in [(vec![], None), (vec![returned], Some(NOW))] {
+    let last_writable = |scene: &Scene| scene.own_report().last_writable.map(|it| it.at);
+    for (waiting_commit, expected) in [(Some(1), Some(NOW)), (None, None)] {
+        let (mut scene, _) = handing_over();
+        scene.state.level = crate::Level::V0_5;
+        let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
+        scene.local.synchronous.record_start(set, true);
+        scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
         scene.local.record_probe(Probe {
             at: NOW,
-            senders,
+            waiting_commit,
             ..Probe::default()
         });
-        assert_eq!(scene.own_report().last_writable.map(|it| it.at), expected);
+        assert_eq!(last_writable(&scene), None);
+
+        let returned = Sender {
+            standby: name(3),
+            priority: Some(1),
+            ..Sender::default()
+        };
+        scene.local.record_probe(Probe {
+            at: NOW,
+            senders: vec![returned],
+            ..Probe::default()
+        });
+        assert_eq!(last_writable(&scene), expected, "{waiting_commit:?}");
     }
 }
 
