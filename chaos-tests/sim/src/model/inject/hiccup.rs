@@ -56,7 +56,11 @@ impl World {
             .raft
             .leader
             .filter(|leader| self.nodes[*leader].sidecar_runs());
-        let is_hiccup = |leader: &usize| self.is_serving() && self.could_have_expired(*leader);
+        // A synchronous primary that loses its lease before its first commit is replaced (P22).
+        let is_unproven = self.truth.guaranteed_sets().is_some()
+            && self.truth.journal.last().is_some_and(|it| it.awaits_writes);
+        let is_hiccup =
+            |leader: &usize| self.is_serving() && !is_unproven && self.could_have_expired(*leader);
         let Some(leader) = leader.filter(|it| !self.profile.keeps_sessions() || is_hiccup(it))
         else {
             return;
