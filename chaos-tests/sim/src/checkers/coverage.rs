@@ -32,13 +32,12 @@ pub const NO_SAFE_PRIMARY: &str = "no safe primary was possible";
 
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.
-const NEVER: [(&str, &str); 14] = [
+const NEVER: [(&str, &str); 13] = [
     ("operation Drill", "it is a report, and decides nothing"),
     ("operation RestoreIdentity", "callers prove nothing here"),
     ("operation RevokeIdentity", "callers prove nothing here"),
     ("operation RotateSecret", "callers prove nothing here"),
     ("refusal Exists", "formation is not modelled"),
-    ("refusal Timeline", "one state machine assigns and checks"),
     (
         "refusal NoSuchEpoch",
         "one state machine keeps the journal and asks it",
@@ -66,10 +65,12 @@ pub(crate) const UNRECOVERABLE: &str = "only data left that was promoted by hand
 
 /// Outcomes that must be rare, with the maximum runs per thousand (one extra run is allowed).
 /// Otherwise a cluster that always waits for an operator would pass as recovering.
-const RARE_OUTCOMES: [(&str, u64); 3] = [
+const RARE_OUTCOMES: [(&str, u64); 4] = [
     (LOSS_ACCEPTED, 30),
     (LOSS_ACCEPTED_UNJUSTIFIED, 5),
     (UNRECOVERABLE, 0),
+    // An operator skips timelines while a promotion is being proposed.
+    ("refusal Timeline", 1),
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
@@ -212,7 +213,8 @@ fn required_outcomes() -> impl Iterator<Item = String> {
         .chain(kinds::<Change>("operation"))
         .chain(kinds::<Maintenance>("maintenance"))
         .chain(kinds::<Retained>("change retains"))
-        .filter(|what| NEVER.iter().all(|(never, _)| never != what));
+        .filter(|what| NEVER.iter().all(|(never, _)| never != what))
+        .filter(|what| RARE_OUTCOMES.iter().all(|(rare, _)| rare != what));
     let faults = Fault::ALL.map(|fault| format!("fault {fault:?}"));
     let permanent_faults = PermanentFault::ALL.map(|trouble| format!("stays broken {trouble:?}"));
     let deaths = ["node", "sidecar"].into_iter().flat_map(|who| {
