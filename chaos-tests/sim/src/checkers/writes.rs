@@ -117,6 +117,8 @@ impl Checkers {
                 .get(write.index)
                 .is_some_and(|r| r.chain == write.chain);
             if there {
+                // A write that returns is still missing on the primary that lacked it.
+                write.confirmed.everywhere &= write.lost_in.is_none();
                 // A primary whose opening was never committed may have lacked the write. Its
                 // successor continues from before it.
                 returned.extend(write.lost_in.take());
