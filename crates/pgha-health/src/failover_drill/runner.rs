@@ -193,6 +193,7 @@ impl DrillRun<'_> {
         to: &MemberName,
         applications: &mut Vec<Application>,
     ) -> anyhow::Result<()> {
+        let counts = self.proxy_sessions().await;
         let mut logs = Vec::new();
         for name in [from, to] {
             logs.push((
@@ -202,7 +203,6 @@ impl DrillRun<'_> {
                     .log_end,
             ));
         }
-        let counts = self.monitor.node.session_proxies.totals(clock::now());
         let slots = self.joined.with_view(|view| view.needed_slots());
         let mut switchover = Switchover {
             to: to.clone(),
@@ -218,7 +218,9 @@ impl DrillRun<'_> {
                 let text = format!("slot {slot} was lost: resynchronize its consumer");
                 bail!(Obstacle::new(RefusalCode::SlotLost, text));
             }
-            switchover.sessions = self.proxy_sessions_since(counts).await;
+            if let Some(before) = counts {
+                switchover.sessions = self.proxy_sessions().await.map(|it| it.since(&before));
+            }
             let missing = self.wait_for_applications(to, applications.clone()).await?;
             applications.retain(|application| !missing.contains(application));
             switchover.missing = missing.into_iter().take(MISSING_MAX).collect();
@@ -284,15 +286,16 @@ impl DrillRun<'_> {
         Ok(())
     }
 
-    /// Waits for the proxies to restore their sessions, and returns how their counts have grown.
-    async fn proxy_sessions_since(&self, before: Option<SessionCounts>) -> Option<SessionCounts> {
-        let level = self.joined.raft.state().borrow().state.level;
-        let before = before.filter(|_| level >= Level::V0_4)?;
+    /// Waits for the proxies to restore their sessions and report it, and returns their totals.
+    async fn proxy_sessions(&self) -> Option<SessionCounts> {
+        if self.joined.raft.state().borrow().state.level < Level::V0_4 {
+            return None;
+        }
         let (proxies, began) = (&self.monitor.node.session_proxies, clock::now());
         while !proxies.are_restored(began, clock::now()) && clock::now() < began + RESTORE_TIMEOUT {
             sleep(POLL_INTERVAL).await;
         }
-        Some(proxies.totals(clock::now())?.since(&before))
+        proxies.totals(clock::now())
     }
 
     /// Waits for the busy applications to reconnect. Returns all that have not, the busy ones
