@@ -229,15 +229,15 @@ fn wait_for_reports(
         .requested_target()
         .is_some_and(|target| !reported(target) && !cut_off::is_unreachable(reports, target));
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover;
-    let takes_over = |c: &Candidate<'_>| {
-        !c.wal_position.former_primary && lag::is_complete(input, reports, revoked, c)
-    };
+    // An answer ends the wait only if its member can be chosen.
+    let eligible = || candidates.iter().filter(|c| c.refused.is_none());
+    let takes_over = |c| lag::is_complete(input, reports, revoked, c);
     // The primary may have stopped so that a replica takes over. Re-electing it because the
     // replicas are slow would make that stop pointless.
     let former_goes_on = revoked.cause != Cause::Switchover
         && revoked.requested_target().is_none()
         && !replica_preferred
-        && candidates.iter().any(|c| c.wal_position.former_primary);
+        && eligible().any(|c| c.wal_position.former_primary);
     let former = revoked.previous.as_ref();
     let former = former.filter(|previous| !reported(&previous.node) && lives(&previous.node));
     // The former primary runs an external tool to find its end of WAL, which takes time on a busy
@@ -245,7 +245,7 @@ fn wait_for_reports(
     let former_preferred =
         former.is_some() && input.state.settings.on_primary_crash == OnPrimaryCrash::Restart;
     // On a busy host a member is slow to find its end of WAL. It may have what the others lack.
-    let replica_missing = missing && !former_goes_on && !candidates.iter().any(takes_over);
+    let replica_missing = missing && !former_goes_on && !eligible().any(takes_over);
     if target_missing || former_preferred || replica_missing {
         until = input.since.phase + TARGET_TIMEOUT;
     }

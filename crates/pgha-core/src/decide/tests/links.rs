@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
 use super::synchronous::synchronous;
+use crate::decide::{Data, Tree};
 use crate::journal::Cause;
 use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
 use crate::settings::SyncMode;
@@ -147,6 +148,32 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
     let failing = &mut links_of_n3(&mut scene).failing;
     failing.insert((name(1), Port::Raft));
     assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
+}
+
+/// The member that stepped down reports first: it has no WAL receiver to stop.
+#[test]
+fn slow_replicas_are_waited_for_after_a_step_down() {
+    for has_ineligible_answer in [false, true] {
+        let mut scene = cluster(SyncMode::Sync);
+        let why = Cause::COMMITS_BLOCKED.to_owned();
+        scene.revoke(Cause::Released { why });
+        scene.set_reported_flush(1, 0x1000);
+        scene.receive_position(2, at(1, 0x1000, &[]), true);
+        scene.peers.get_mut(&name(2)).expect("heard").report.links = Some(Links::default());
+        scene.receive(report_of(3));
+        let own = scene.state.members.get_mut(&name(1)).expect("a member");
+        own.priority = 0;
+        if !has_ineligible_answer {
+            scene.local.data = Data::Missing;
+            scene.local.tree = Tree::Empty;
+        }
+        scene.since.phase = NOW - Duration::from_secs(4);
+        assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
+        scene.since.phase = NOW - Duration::from_secs(1);
+        assert_eq!(scene.elected(), None, "{has_ineligible_answer}");
+        scene.receive_position(3, at(1, 0x1000, &[]), false);
+        assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+    }
 }
 
 #[test]
