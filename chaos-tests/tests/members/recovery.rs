@@ -11,8 +11,12 @@ mod restores;
 mod s3;
 mod tablespaces;
 
-use anyhow::{Result, ensure};
-use pgha_harness::{Cluster, ClusterOptions, wait};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
 use crate::backup::{enable_backups, restore};
@@ -46,6 +50,29 @@ async fn with_backup(options: ClusterOptions) -> Result<Cluster> {
     .await?;
     prepare_source(&cluster).await?;
     Ok(cluster)
+}
+
+/// A table's file in the newest backup.
+async fn stored_file(cluster: &Cluster, table: &str) -> Result<PathBuf> {
+    let path: String = cluster
+        .read_write("n1")?
+        .value(&format!("SELECT pg_relation_filepath('{table}')"))
+        .await?;
+    let backup = Path::new(&repository(cluster)).join("backup/chaos/latest/pg_data");
+    backup
+        .join(format!("{path}.lz4"))
+        .canonicalize()
+        .context(path)
+}
+
+/// Blocks the readers of a file until [`release`].
+fn block(file: &Path) -> Result<()> {
+    fs::rename(file, file.with_extension("held"))?;
+    process::run_ok(Command::new("mkfifo").args(["-m", "666"]).arg(file)).map(drop)
+}
+
+fn release(file: &Path) -> Result<()> {
+    Ok(fs::rename(file.with_extension("held"), file)?)
 }
 
 fn power_off(cluster: &mut Cluster) -> Result<()> {

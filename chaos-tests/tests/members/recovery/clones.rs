@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use pgha_harness::member::{Component, Member};
 use pgha_harness::{Cluster, netns, process, wait};
 
-use super::{boot, ctl, options, repository};
+use super::{block, boot, ctl, options, release, repository, stored_file};
 use crate::backup::{PGBACKREST, enable_backups};
 use crate::helpers::{
     TIMEOUT, finish_converged, primary_first, set, skip_if_missing, until_detail, until_logged,
@@ -47,29 +47,6 @@ async fn cluster() -> Result<Cluster> {
     port.run("VACUUM FREEZE early").await?;
     ctl(&cluster, "backup now --yes --kind full").await?;
     Ok(cluster)
-}
-
-/// A table's file in the newest backup.
-async fn stored_file(cluster: &Cluster, table: &str) -> Result<PathBuf> {
-    let path: String = cluster
-        .read_write("n1")?
-        .value(&format!("SELECT pg_relation_filepath('{table}')"))
-        .await?;
-    let backup = Path::new(&repository(cluster)).join("backup/chaos/latest/pg_data");
-    backup
-        .join(format!("{path}.lz4"))
-        .canonicalize()
-        .context(path)
-}
-
-/// Blocks the readers of a file until [`release`].
-fn block(file: &Path) -> Result<()> {
-    fs::rename(file, file.with_extension("held"))?;
-    process::run_ok(Command::new("mkfifo").args(["-m", "666"]).arg(file)).map(drop)
-}
-
-fn release(file: &Path) -> Result<()> {
-    Ok(fs::rename(file.with_extension("held"), file)?)
 }
 
 async fn move_wal(cluster: &Cluster, name: &str) -> Result<()> {

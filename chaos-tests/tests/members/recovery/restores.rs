@@ -10,7 +10,8 @@ use pgha_harness::process::{KillOnDrop, run_ok};
 use pgha_harness::{ClusterOptions, plain, wait};
 
 use super::{
-    COUNT, boot, ctl, options, prepare_copy, repository, restore_from, restored_rows, with_backup,
+    COUNT, block, boot, ctl, options, prepare_copy, repository, restore_from, restored_rows,
+    stored_file, with_backup,
 };
 use crate::helpers::{
     TIMEOUT, assert_prints, path_string, primary_first, set, until_prints, until_rows,
@@ -245,6 +246,30 @@ async fn a_test_restore_runs_beside_a_restore_that_awaits_inspection() -> Result
     ctl(&cluster, "restore --to good").await?;
     ctl(&cluster, "backup prove").await?;
     ctl(&cluster, "restore cancel").await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_fails_when_its_member_is_removed() -> Result<()> {
+    let cluster = with_backup(options(3)).await?;
+    let [_, replica, _] = primary_first(&cluster).await?;
+    let port = cluster.read_write("n1")?;
+    port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
+        .await?;
+    block(&stored_file(&cluster, "pg_attribute").await?)?;
+    let client = cluster.ctl();
+    let arguments = ["restore", "--to", "good", "--on", &replica];
+    let remove = async {
+        until_prints(&client, &["operations", "list"], &["restore to good"]).await?;
+        ctl(&cluster, &format!("member remove --yes {replica}")).await
+    };
+    let (restore, _) = tokio::try_join!(client.run(&arguments), remove)?;
+    let reason = format!("{replica} was removed from the cluster");
+    ensure!(
+        restore.code == 1 && restore.stderr.contains(&reason),
+        "{restore:?}"
+    );
     cluster.finish();
     Ok(())
 }
