@@ -43,7 +43,10 @@ fn cancelled_clone_keeps_old_data() {
         b.stop(Signal::SIGINT).await;
         let before = b.inspect();
 
-        let mut job = clone(installation(), b.layout.clone(), b.clone_options(a.port));
+        // A copy that takes less than a second first reports progress when it is complete.
+        let mut options = b.clone_options(a.port);
+        options.max_rate = Some(1 << 20);
+        let mut job = clone(installation(), b.layout.clone(), options);
         let mut progress = job.progress();
         tokio::time::timeout(LIMIT, progress.wait_for(|now| now.total_bytes > 0))
             .await
