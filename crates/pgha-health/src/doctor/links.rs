@@ -53,8 +53,10 @@ impl Links {
         })
     }
 
-    pub(super) fn check(&self, findings: &mut Findings) {
-        let cut = self.broken_links();
+    /// Reports the links that were also broken `before`. A busy member can miss a few reports.
+    pub(super) fn check(&self, before: &Self, findings: &mut Findings) {
+        let was_broken: BTreeSet<_> = before.broken_links().collect();
+        let cut = self.broken_links().filter(|it| was_broken.contains(it));
         let cut =
             cut.map(|(from, to)| format!("{from} cannot reach {to}, although {to} is running"));
         let cut: Vec<String> = cut.collect();
@@ -94,15 +96,36 @@ fn reached_by(name: &MemberName, status: v1::StatusReply) -> Option<BTreeSet<Str
 mod tests {
     use super::*;
 
-    fn found(links: &[(&str, &[&str])]) -> Option<(String, String)> {
-        let links = links.iter().map(|(from, reached)| {
+    type Reached<'a> = [(&'a str, &'a [&'a str])];
+
+    fn links(reached: &Reached<'_>) -> Links {
+        let links = reached.iter().map(|(from, reached)| {
             let reached = reached.iter().map(|name| (*name).to_owned());
             ((*from).to_owned(), reached.collect())
         });
+        Links(links.collect())
+    }
+
+    fn found_after(before: &Reached<'_>, now: &Reached<'_>) -> Option<(String, String)> {
         let mut findings = Findings::default();
-        Links(links.collect()).check(&mut findings);
+        links(now).check(&links(before), &mut findings);
         let found = findings.0.pop();
         found.map(|found| (found.level, found.text))
+    }
+
+    fn found(reached: &Reached<'_>) -> Option<(String, String)> {
+        found_after(reached, reached)
+    }
+
+    #[test]
+    fn a_link_must_be_broken_in_both_probes() {
+        let all: &Reached<'_> = &[("n1", &["n2"]), ("n2", &["n1"])];
+        let n1_misses: &Reached<'_> = &[("n1", &[]), ("n2", &["n1"])];
+        let n2_misses: &Reached<'_> = &[("n1", &["n2"]), ("n2", &[])];
+        for (before, expected) in [(all, "ok"), (n1_misses, "ok"), (n2_misses, "problem")] {
+            let level = found_after(before, n2_misses).map(|(level, _)| level);
+            assert_eq!(level.as_deref(), Some(expected), "{before:?}");
+        }
     }
 
     #[test]

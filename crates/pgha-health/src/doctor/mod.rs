@@ -31,7 +31,7 @@ use takeover::Takeover;
 /// about 100 ms, which is harmless but would appear as the worst failure.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Checks for current and imminent problems, and reports only those that a second check confirms.
+/// Checks for current and imminent problems. If there are any, it replies with a second check.
 /// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
 /// unresponsive.
 pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
@@ -40,7 +40,7 @@ pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
         probe_links(monitor, None),
         PacketLoss::probe(monitor.node.joined())
     );
-    let reply = run_checks(monitor, &takeover, &links, &loss);
+    let reply = run_checks(monitor, &takeover, (&links, &links), &loss);
     if reply
         .findings
         .iter()
@@ -50,8 +50,8 @@ pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
     }
     tokio::time::sleep(RECHECK_DELAY).await;
     // The takeover checks are not repeated: they are slow, and still valid after a second.
-    let links = probe_links(monitor, Some(&links)).await;
-    run_checks(monitor, &takeover, &links, &loss)
+    let again = probe_links(monitor, Some(&links)).await;
+    run_checks(monitor, &takeover, (&links, &again), &loss)
 }
 
 /// Adds findings from the members' reports. If slow disks prevent a quorum, replaces the misleading
@@ -92,7 +92,7 @@ pub async fn takeover_obstacles(monitor: &Arc<HealthMonitor>) -> BTreeMap<String
 fn run_checks(
     monitor: &HealthMonitor,
     takeover: &Takeover,
-    links: &Links,
+    (before, links): (&Links, &Links),
     loss: &PacketLoss,
 ) -> v1::DoctorReply {
     let mut findings = Findings::default();
@@ -105,7 +105,7 @@ fn run_checks(
         }
         Some(joined) => {
             check_reports(joined, &mut findings);
-            links.check(&mut findings);
+            links.check(before, &mut findings);
             sites::check(joined, &mut findings);
             timing::check(joined, &mut findings);
             outliers::check(joined, loss, &mut findings);
