@@ -6,7 +6,7 @@ use crate::operation::{
     Attempt, Change, Maintenance, Obstacle, Record, RefusalCode, RequestState, Transition,
 };
 use crate::report::{MemberReport, MemberState, Processes, state_label};
-use crate::{MemberName, Nonce, Reason, Tags};
+use crate::{MemberName, Reason, Tags};
 
 impl View<'_> {
     /// Accepts a restart or re-clone of this member as a replica.
@@ -254,21 +254,4 @@ pub(super) fn drain(view: &View<'_>, name: &MemberName) -> Progress {
         Transition::Finish(format!("{name} is drained"), None),
         Some(change),
     )
-}
-
-/// Ends a task whose sidecar is gone.
-pub(super) fn watch_task(
-    view: &View<'_>,
-    record: &Record,
-    name: &MemberName,
-    nonce: Nonce,
-) -> Checked {
-    let (report, _) = view.report_since(name, record.version)?;
-    if report.nonce != nonce {
-        let text = format!(
-            "the sidecar on {name} restarted before it reported the result: run the command again"
-        );
-        return Ok(fail(RefusalCode::Interrupted, text));
-    }
-    Ok(Progress::Working(format!("running on {name}")))
 }

@@ -7,6 +7,7 @@ mod primary;
 mod progress;
 mod restore;
 mod target;
+pub mod task;
 mod view;
 
 use std::collections::BTreeMap;
@@ -130,7 +131,7 @@ fn check(view: &View<'_>, record: &Record, step: &Step) -> Checked {
         Step::AwaitPrimary => primary::await_primary(view),
         Step::AwaitDemotion => primary::await_demotion(view),
         Step::AwaitUpgrade(major) => primary::await_upgrade(view, *major),
-        Step::Task { member, nonce, .. } => member::watch_task(view, record, member, *nonce),
+        Step::Task { member, nonce, .. } => task::watch(view, record, member, *nonce),
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pgha_core::ClusterState;
 use pgha_core::operation::{Outcome, Record, Step};
+use pgha_core::steps::task::{reported_outcome, stop_reason};
 use tonic::{Response, Status};
 
 use super::{commit, local_operations};
@@ -73,31 +74,13 @@ impl Task {
         self.is_recorded.then(|| self.record.id.to_string())
     }
 
-    /// Why the work should stop: it was canceled, its member was removed, or the cluster has given
-    /// up on it.
+    /// Why the work should stop.
     pub fn stop_reason(&self) -> Option<Outcome> {
         self.stop_reason_in(&self.node.joined()?.raft.state().borrow().state)
     }
 
     fn stop_reason_in(&self, state: &ClusterState) -> Option<Outcome> {
-        let record = state.operations.get(&self.record.id)?;
-        let canceled = |by| Outcome::failed(RefusalCode::Canceled, format!("canceled by {by}"));
-        record
-            .outcome
-            .clone()
-            .or_else(|| record.canceled_by.as_ref().map(canceled))
-            .or_else(|| self.removal_in(state))
-    }
-
-    /// A removed member can no longer record a result, so the cluster records a failure (P17).
-    fn removal_in(&self, state: &ClusterState) -> Option<Outcome> {
-        let name = &self.node.config.name;
-        let is_removed =
-            !state.members.contains_key(name) && state.removed.iter().any(|it| it.name == *name);
-        is_removed.then(|| {
-            let text = format!("{name} was removed from the cluster before it reported the result");
-            Outcome::failed(RefusalCode::Interrupted, text)
-        })
+        stop_reason(state, &self.record.id, &self.node.config.name)
     }
 
     async fn wait_for_stop(&self) -> Option<Outcome> {
@@ -141,9 +124,11 @@ impl Task {
             result = work => result.into(),
             Some(outcome) = self.wait_for_stop() => outcome,
         };
-        let joined = self.node.joined();
-        let removal = joined.and_then(|it| self.removal_in(&it.raft.state().borrow().state));
-        let reported = removal.unwrap_or_else(|| outcome.clone());
+        let name = &self.node.config.name;
+        let reported = match self.node.joined() {
+            Some(joined) => reported_outcome(&joined.raft.state().borrow().state, name, &outcome),
+            None => outcome.clone(),
+        };
         self.finish(reported.clone()).await;
         send_result(sender, self.id(), reported, None).await;
         outcome

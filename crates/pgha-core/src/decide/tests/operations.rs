@@ -11,7 +11,7 @@ use crate::operation::{
     Change, Maintenance, Outcome, OutcomeKind, Record, RequestId, RequestState, Transition, Update,
 };
 use crate::report::{MemberReport, OperationEvidence, Processes, ReleaseNote};
-use crate::steps::{Requested, RollingRestart};
+use crate::steps::{Requested, RollingRestart, task};
 use crate::{Command, Epoch, Level, Nonce, Refusal, StartKind};
 
 const STANDBY: Tree = Tree::Standby {
@@ -414,4 +414,28 @@ fn records_are_bounded_and_an_outcome_is_final() {
         scene.settle().outcome,
         Some(Outcome::done("first".to_owned()))
     );
+}
+
+#[test]
+fn a_removed_member_stops_its_task_and_reports_no_success() {
+    let (mut state, id) = (cluster().state, "a".into());
+    let backup = Record::new("a".into(), "backup", "backup", String::new(), String::new());
+    state.operations.records.push(backup);
+    let done = Outcome::done("backed up".to_owned());
+    let removal = Command::Operation(crate::operation::Operation {
+        by: String::new(),
+        at: String::new(),
+        change: Change::Remove {
+            name: name(3),
+            raft_id: crate::RaftId(3),
+            may_return: false,
+        },
+    });
+    state.apply(100, &removal).expect("removed");
+
+    let stop = task::stop_reason(&state, &id, &name(3)).expect("it stops");
+    assert_eq!(stop.kind, OutcomeKind::Failed);
+    assert_eq!(task::reported_outcome(&state, &name(3), &done), stop);
+    assert_eq!(task::stop_reason(&state, &id, &name(1)), None);
+    assert_eq!(task::reported_outcome(&state, &name(1), &done), done);
 }
