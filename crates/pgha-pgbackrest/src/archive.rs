@@ -17,8 +17,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use pgha_core::TimelineId;
 
-use crate::command::parse_failure;
 use crate::conf::file_in;
+use crate::failure::parse_failure;
 
 const ARCHIVED: &str = "archived";
 const GAP: &str = "gap";

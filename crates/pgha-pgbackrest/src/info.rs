@@ -10,7 +10,8 @@ use pgha_core::text::single_line;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use serde::Deserialize;
 
-use crate::command::{Failure, Pgbackrest, reason};
+use crate::command::Pgbackrest;
+use crate::failure::{Failure, reason};
 
 /// The backup type, ordered from largest to smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]

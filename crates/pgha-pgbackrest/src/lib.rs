@@ -4,14 +4,16 @@
 pub mod archive;
 mod command;
 mod conf;
+mod failure;
 mod info;
 mod options;
 mod repository;
 mod schedule;
 mod target;
 
-pub use command::{Entry, Failure, Pgbackrest, ToolOutput, find_binary};
+pub use command::{Entry, Pgbackrest, ToolOutput, find_binary};
 pub use conf::{Conf, Retention, Server};
+pub use failure::Failure;
 pub use info::{Backup, CLOCK_SKEW_SECONDS, Kind, Stanza};
 pub use options::{Options, add as add_option, parse as parse_option, read_file};
 pub use repository::Repository;
