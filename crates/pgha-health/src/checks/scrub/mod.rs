@@ -3,6 +3,7 @@
 
 mod inventory;
 mod policy;
+mod report;
 mod scan;
 mod state;
 
@@ -13,19 +14,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use pgha_core::integrity::{Corruption, Integrity};
-use pgha_core::report::{BackupSummary, Finding, MemberReport, Role};
+use pgha_core::report::{BackupSummary, MemberReport, Role};
 use pgha_core::text::human_bytes;
 use pgha_data::FileError;
 use pgha_data::pages::{PageFormat, RelationFile};
-use pgha_node::context::Event;
-use pgha_node::findings::CORRUPT_PAGES;
-use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT, free_space};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_postgres::SessionError;
 use pgha_runtime::tick;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{record_event, settings};
+use super::settings;
 use crate::HealthMonitor;
 use crate::state::ScrubUpdate;
 use inventory::Inventory;
@@ -39,9 +38,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
 /// Bounds how much of the background scrub a restart repeats.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// A `DROP` removes the corruption on all members. Reporting a clean scrub before the others have
-/// noticed would cause a needless handover.
-const PEER_RECHECK_DELAY: Duration = Duration::from_secs(5);
 const QUEUED_REQUESTS_MAX: usize = 8;
 
 type Listener = mpsc::Sender<ScrubUpdate>;
@@ -387,88 +383,9 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Publishes and stores a change of the known corruption.
-    async fn announce(&mut self, was_corrupt: bool) {
-        let name = &self.monitor.node.config.name;
-        let event = match self.state.describe() {
-            Some(_) if was_corrupt => None,
-            Some(text) => {
-                self.monitor.checks.corruption_found.fetch_add(1, Relaxed);
-                Some(("damaged_pages", format!("{name} has {text}")))
-            }
-            None => Some((
-                "pages_mended",
-                format!("{name} no longer has corrupt pages"),
-            )),
-        };
-        if let Some((kind, text)) = event {
-            record_event(&self.monitor.node, kind, &text).await;
-        }
-        if self.state.corruption.is_none() {
-            self.backoff_until = Instant::now() + PEER_RECHECK_DELAY;
-        }
-        self.integrity.lacks_space_for_clone =
-            self.state.corruption.is_some() && self.lacks_space_for_clone().await;
-        self.publish();
-        self.save();
-    }
-
-    async fn lacks_space_for_clone(&self) -> bool {
-        let has = async {
-            anyhow::Ok(
-                scan::connect(&self.server)
-                    .await?
-                    .data_bytes(STATEMENT_TIMEOUT)
-                    .await?,
-            )
-        };
-        let sizes = has.await.ok().zip(free_space(&self.server.layout.data_dir));
-        sizes.is_some_and(|(has, left)| has > left)
-    }
-
     fn save(&mut self) {
         self.state.write(&self.monitor.node.config.data_dir);
         self.saved = Instant::now();
-    }
-
-    fn publish(&mut self) {
-        let (monitor, state) = (&self.monitor, &self.state);
-        self.integrity.corruption = state.corruption;
-        let mut integrity = self.integrity.clone();
-        // A re-clone would fill the disk below the empty mount point.
-        integrity.lacks_space_for_clone |= state.may_be_unmounted();
-        monitor.node.send(Event::Integrity(integrity));
-        let count =
-            state.files.values().map(|file| file.count).sum::<u64>() + state.missing.len() as u64;
-        monitor.checks.corrupt_pages.store(count, Relaxed);
-        monitor.checks.scrubbed_at.store(state.verified_at, Relaxed);
-        monitor.node.findings.set(CORRUPT_PAGES, self.finding());
-        let failure = self
-            .inventory
-            .failure
-            .as_ref()
-            .filter(|_| self.inventory.keeps_failing);
-        let warning = state.skipped.as_ref().or(failure).map(|why| Finding {
-            text: format!("could not check all files and pages: {why}"),
-            hint: "fix the cause, then run `pgha-ctl verify`".to_owned(),
-        });
-        monitor.node.findings.warn_unchecked(CORRUPT_PAGES, warning);
-    }
-
-    fn finding(&self) -> Option<Finding> {
-        let (name, lacks_space) = (
-            self.monitor.node.config.name.as_str(),
-            self.integrity.lacks_space_for_clone,
-        );
-        let sound = self.backups().and_then(|kept| kept.sound);
-        let peers_are_corrupt =
-            self.collect_from_peers(|other| Some(other.integrity.corruption.is_some()));
-        self.state.finding(
-            name,
-            lacks_space,
-            !peers_are_corrupt.contains(&false),
-            sound.as_ref(),
-        )
     }
 
     fn peer_corruption(&self) -> BTreeSet<Corruption> {
