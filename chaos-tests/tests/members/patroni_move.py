@@ -13,6 +13,7 @@ import sys
 import textwrap
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -351,8 +352,12 @@ def main() -> None:
 
 try:
     main()
-except BaseException:
+except Exception as error:
+    traceback.print_exc(file=sys.stdout)
     print(run("app", f"tail -n 25 {WORK}/*.log", check=False))
     for member in hosts:
         print(member, run(member, "tail -n 15 /var/lib/pgha/run/postgres.log", check=False))
-    raise
+    # The summary of a test run shows 5 lines of it.
+    frames = traceback.extract_tb(error.__traceback__)
+    where = ", ".join(f"{frame.name}:{frame.lineno}" for frame in frames if frame.filename == __file__)
+    sys.exit("\n".join([f"{type(error).__name__} in {where}", *str(error).splitlines()[-4:]]))

@@ -1,7 +1,7 @@
 //! Runs `patroni_move.py`: a whole Patroni installation moves to pgha and back.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use pgha_harness::binaries::Binaries;
 use pgha_harness::{netns, plain, skip};
@@ -21,7 +21,7 @@ fn a_patroni_installation_moves_over_and_back() -> anyhow::Result<()> {
         return Ok(());
     };
     let binaries = Binaries::find()?;
-    let status = Command::new("unshare")
+    let output = Command::new("unshare")
         .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
         // The shell reaps the orphans.
         .args(["sh", "-c", r#"/usr/bin/python3 "$@"; exit $?"#, "sh"])
@@ -29,7 +29,9 @@ fn a_patroni_installation_moves_over_and_back() -> anyhow::Result<()> {
         .arg(&repository)
         .args(binaries.pgha.parent())
         .args([plain::binaries()?, patroni, minio])
-        .status()?;
-    anyhow::ensure!(status.success(), "{status}");
+        .stdout(Stdio::inherit())
+        .output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{error}");
     Ok(())
 }
