@@ -6,11 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
 
 use crate::helpers::{
-    TIMEOUT, assert_prints, finish_converged, metric_of, path_string, primary_first, until_logged,
-    until_rows,
+    TIMEOUT, assert_prints, finish_converged, metric_of, path_string, primary_first, set,
+    until_logged, until_prints, until_rows, until_state,
 };
 
 /// Starts members whose commands find the returned archive only in their environment.
@@ -143,6 +144,97 @@ async fn a_failing_archiver_is_a_problem_within_two_minutes() -> Result<()> {
         Ok(())
     })
     .await?;
+    cluster.finish();
+    Ok(())
+}
+
+/// Completes a segment on `primary`, and returns its name.
+async fn fill_segment(cluster: &Cluster, primary: &str) -> Result<String> {
+    let port = cluster.read_write(primary)?;
+    port.run("INSERT INTO notes VALUES (1)").await?;
+    port.value("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_archives_what_its_archiver_left() -> Result<()> {
+    let (cluster, archive) = cluster(3).await?;
+    let ([old, next, _], away) = (
+        primary_first(&cluster).await?,
+        archive.with_extension("away"),
+    );
+    let ctl = cluster.ctl();
+    fs::rename(&archive, &away)?;
+    let file = fill_segment(&cluster, &old).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", &next]).await?;
+    wait::until("the problem", Duration::from_secs(120), || async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_prints(
+            &ctl,
+            &["status"],
+            &["which this member wrote as the primary"],
+        )
+        .await
+    })
+    .await?;
+    fs::rename(&away, &archive)?;
+    wait::until("the recovery", TIMEOUT, || async {
+        ensure!(
+            !ctl.run_ok(&["status"])
+                .await?
+                .stdout
+                .contains("which this member wrote")
+        );
+        Ok(())
+    })
+    .await?;
+    let original = cluster
+        .member(&old)?
+        .postgres_directory()
+        .join("pg_wal")
+        .join(&file);
+    ensure!(fs::read(archive.join(&file))? == fs::read(original)?);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewind_archives_the_clusters_wal_first_or_reports_the_gap() -> Result<()> {
+    let (mut cluster, archive) = cluster(3).await?;
+    set(&cluster, &["sync.mode=async", "max_lag_on_failover=1GB"]).await?;
+    let away = archive.with_extension("away");
+    for (rows, is_back_in_time) in [(1, true), (2, false)] {
+        let [old, one, other] = primary_first(&cluster).await?;
+        fs::rename(&archive, &away)?;
+        let shared = fill_segment(&cluster, &old).await?;
+        cluster.read_write(&old)?.run("CHECKPOINT").await?;
+        until_rows(&cluster, "notes", rows).await?;
+        for name in [&one, &other] {
+            cluster.ctl().run_ok(&["stop", "--yes", name]).await?;
+        }
+        let diverged = fill_segment(&cluster, &old).await?;
+        cluster.member_mut(&old)?.kill(Component::Node)?;
+        for name in [&one, &other] {
+            until_prints(&cluster.ctl_of(name)?, &["start", name], &[]).await?;
+        }
+        cluster.wait_primary_other_than(&old, TIMEOUT).await?;
+        if is_back_in_time {
+            fs::rename(&away, &archive)?;
+        }
+        cluster.restart_stopped()?;
+        until_state(&cluster, &old, "streaming").await?;
+        if is_back_in_time {
+            ensure!(archive.join(&shared).exists() && !archive.join(&diverged).exists());
+        } else {
+            until_prints(
+                &cluster.ctl(),
+                &["events"],
+                &["the archive may have a gap", &shared],
+            )
+            .await?;
+        }
+        cluster.wait_healthy(TIMEOUT).await?;
+    }
     cluster.finish();
     Ok(())
 }

@@ -305,6 +305,7 @@ def check_restore(load: Load) -> None:
     last = max(load.rows())
     [file] = query(PRIMARY, "SELECT pg_walfile_name(pg_switch_wal())")
     until("the WAL is archived", lambda: query(PRIMARY, f"SELECT 1 FROM pg_stat_archiver WHERE last_archived_wal >= '{file}'"))
+    until("the former primary has archived its WAL", lambda: ".ready" not in run("db1", f"ls {DATA}/pg_wal/archive_status"))
     barman = f"{CREDENTIALS} {AS_POSTGRES} barman-cloud"
     backup = run("app", f"{barman}-backup-list {BUCKET}").splitlines()[-1].split()[0]
     run("app", f"{barman}-restore {BUCKET} {backup} restored; chmod 700 restored; touch restored/recovery.signal")

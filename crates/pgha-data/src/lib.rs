@@ -27,6 +27,7 @@ pub mod signal_files;
 pub mod swap;
 pub mod tablespaces;
 pub mod timeline;
+pub mod unarchived;
 pub mod usage;
 pub mod wal_directory;
 pub mod wal_end;

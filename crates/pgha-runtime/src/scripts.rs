@@ -141,9 +141,14 @@ pub async fn run_with_input(
 }
 
 async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyhow::Result<()> {
-    let mut child = Command::new(script)
-        .args(arguments)
-        .current_dir("/")
+    let mut command = Command::new(script);
+    command.args(arguments).current_dir("/");
+    run_command(command, input).await
+}
+
+/// Runs a command, and kills its process group if the future is dropped.
+pub async fn run_command(mut command: Command, input: Option<Vec<u8>>) -> anyhow::Result<()> {
+    let mut child = command
         .stdin(if input.is_some() {
             Stdio::piped()
         } else {

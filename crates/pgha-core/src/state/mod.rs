@@ -291,6 +291,24 @@ impl ClusterState {
         Some(timeline) < self.timeline_min
     }
 
+    /// The timelines of the cluster's history that `member` wrote as the primary, with their ends.
+    pub fn timelines_of(&self, member: &MemberName) -> BTreeMap<TimelineId, Option<Lsn>> {
+        let led = |it: &&JournalEntry| it.primary.as_ref() == Some(member);
+        let own: Vec<_> = self
+            .journal
+            .iter()
+            .filter(led)
+            .map(|it| it.timeline)
+            .collect();
+        let path = self
+            .lineage
+            .path_to(self.lineage.head)
+            .into_iter()
+            .flatten();
+        path.filter(|(timeline, _)| own.contains(&Some(*timeline)))
+            .collect()
+    }
+
     /// Whether the cluster exists.
     pub fn is_created(&self) -> bool {
         !self.cluster_id.as_str().is_empty()

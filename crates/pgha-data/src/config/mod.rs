@@ -47,7 +47,9 @@ pub use quote::{QuoteError, quote_identifier, quote_literal, quote_setting};
 pub use rejected_lines::{
     RejectedConfigError, config_errors, disable_rejected_lines, disabled_lines, fingerprint,
 };
-pub use trial::{CheckError, Trial, check_parameters, has_archiver_in_files, try_start};
+pub use trial::{
+    CheckError, Trial, check_parameters, has_archiver_in_files, setting_in_files, try_start,
+};
 
 /// The parameter that fetches archived WAL. pgha uses it only to catch up a stopped replica.
 pub const RESTORE_COMMAND: &str = "restore_command";

@@ -269,21 +269,30 @@ pub async fn has_archiver_in_files(
     data_dir: &Path,
     limit: Duration,
 ) -> Option<bool> {
-    let program = installation.binary("postgres");
     let is_library_known = installation.version.major >= 15;
     let names = ["archive_command", "archive_library"].into_iter();
     for name in names.take(1 + usize::from(is_library_known)) {
-        let mut command = Command::new(&program);
-        command.args(["-C", name]).arg("-D").arg(data_dir);
-        let output = run_with_timeout(&program, &mut command, limit).await.ok()?;
-        if !output.status.success() {
-            return None;
-        }
-        if !output.stdout.trim_ascii().is_empty() {
+        let value = setting_in_files(installation, data_dir, name, limit).await?;
+        if !value.is_empty() {
             return Some(true);
         }
     }
     Some(false)
+}
+
+/// The value that PostgreSQL's files give a parameter, or `None` if PostgreSQL cannot read them.
+pub async fn setting_in_files(
+    installation: &Installation,
+    data_dir: &Path,
+    name: &str,
+    limit: Duration,
+) -> Option<String> {
+    let program = installation.binary("postgres");
+    let mut command = Command::new(&program);
+    command.args(["-C", name]).arg("-D").arg(data_dir);
+    let output = run_with_timeout(&program, &mut command, limit).await.ok()?;
+    let value = String::from_utf8_lossy(output.stdout.trim_ascii());
+    output.status.success().then(|| value.into_owned())
 }
 
 /// Has PostgreSQL parse the parameters without starting. An invalid value is harmless at a reload

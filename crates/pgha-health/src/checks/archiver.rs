@@ -16,7 +16,7 @@ use crate::{HealthMonitor, sql};
 const NAME: &str = "WAL archiving";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// After three failures, PostgreSQL tries again within a minute. One bad moment is no problem.
-const STALL_TIMEOUT: Duration = Duration::from_secs(70);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(70);
 
 pub(super) async fn watch(
     monitor: &HealthMonitor,

@@ -8,6 +8,7 @@ mod external_replication;
 mod locks;
 mod replay;
 mod scrub;
+mod unarchived;
 mod wraparound;
 
 use std::sync::Arc;
@@ -52,6 +53,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = commit_status::watch(monitor, session) => failed,
         failed = archiver::watch(monitor, session) => failed,
         failed = replay::watch(monitor, session) => failed,
+        never = unarchived::watch(monitor) => Ok(never),
     };
     tracing::debug!(%error, "could not monitor sessions");
     if error.is_corruption() {
@@ -64,6 +66,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     commit_status::clear(monitor);
     archiver::clear(monitor);
     replay::clear(monitor);
+    unarchived::clear(monitor);
 }
 
 async fn poll_sessions(

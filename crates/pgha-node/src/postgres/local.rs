@@ -1,6 +1,6 @@
 //! The local PostgreSQL: its fixed configuration, and cached state that operators may change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -42,6 +42,8 @@ pub struct LocalPostgres {
     pub canceled_waits: AtomicU64,
     /// Discarded WAL that the cluster has yet to hear of.
     pub(crate) discarded: watch::Sender<Vec<DiscardedWal>>,
+    /// WAL files that were removed before the user's `archive_command` stored them, until reported.
+    pub missing_in_archive: Mutex<BTreeSet<String>>,
 }
 
 /// Finds the binaries for the data's major version, or else the configured or newest ones. A major
@@ -76,6 +78,7 @@ impl LocalPostgres {
             run: Mutex::default(),
             canceled_waits: AtomicU64::default(),
             discarded: watch::Sender::default(),
+            missing_in_archive: Mutex::default(),
         }
     }
 

@@ -26,6 +26,7 @@ mod source;
 mod start;
 mod superuser_password;
 mod trial;
+mod unarchived;
 mod worker;
 
 use std::time::Duration;

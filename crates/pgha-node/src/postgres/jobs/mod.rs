@@ -93,6 +93,11 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         }
         false => None,
     };
+    if matches!(kind, JobKind::Clone { .. } | JobKind::Rewind { .. }) {
+        let server = context.worker.server();
+        let archive = server.archive_before_replacing(&context.state, &context.progress);
+        context.cancel.run_until_cancelled(archive).await;
+    }
     // A job cancelled before it acquired the directory leaves it untouched.
     anyhow::ensure!(!context.cancel.is_cancelled(), "the job was cancelled");
     match kind {
