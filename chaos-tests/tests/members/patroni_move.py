@@ -245,6 +245,10 @@ def servers(site: dict[str, str], port: int) -> dict[str, str]:
     return {name: f"host={address} port={port} {LOGIN}" for name, address in site.items()}
 
 
+def haproxy_states() -> dict[str, str]:
+    return dict(re.findall(r"Server primary/(\w+) is (\w+)", (WORK / "haproxy.log").read_text()))
+
+
 def start_installation() -> Load:
     prepare_application_host()
     slots = "slots: {site_b: {type: physical}, orders: {type: logical, database: postgres, plugin: pgoutput}}"
@@ -341,8 +345,10 @@ def main() -> None:
     move(SITE_B, "dr1")
     say(run("db1", "pgha-ctl settings set --yes --unset slots.site_b"))
     until("db2 is primary", lambda: run("db1", "pgha-ctl switchover --yes --to db2"))
+    # Clients first reconnect through db1, and HAProxy disconnects them again when it marks db1 down.
+    until("HAProxy has switched", lambda: haproxy_states() == {"db1": "DOWN", "db2": "UP", "db3": "DOWN"})
     load.check(servers(SITE_B, 7432) | {"the subscriber": SUBSCRIBER})
-    assert "CRITICAL" not in (checked := run("dr1", "pgha-ctl check", check=False)), checked
+    until("the standby site pages nobody", lambda: re.match("PGHA (OK|WARNING)", run("dr1", "pgha-ctl check", check=False)))
     check_restore(load)
 
     since = time.monotonic()
