@@ -111,7 +111,7 @@ impl World {
             NodeEvent::SendCommand(nonce, guard, command)
                 if nonce == me && sidecar.guard == Some(guard) =>
             {
-                self.send_guard_command(node, command);
+                self.send_delayed_stop(node, command);
             }
             NodeEvent::StartRefused(nonce) if nonce == me => self.on_start_refused(node),
             NodeEvent::AssumeRefused(nonce) if nonce == me => self.drop_lease(node),

@@ -274,10 +274,21 @@ impl World {
         if drains && self.fault_chance(50) {
             let longest_ms = if self.chance(50) { 100 } else { 2100 };
             let drained = self.random_delay(1, longest_ms);
+            if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                sidecar.local.is_stop_delayed = true;
+            }
             self.schedule_sidecar(node, drained, NodeEvent::SendCommand(nonce, guard, command));
         } else {
             self.send_guard_command(node, command);
         }
+        self.mark_dirty(node);
+    }
+
+    pub(crate) fn send_delayed_stop(&mut self, node: usize, command: GuardCommand) {
+        if let Some(sidecar) = &mut self.nodes[node].sidecar {
+            sidecar.local.is_stop_delayed = false;
+        }
+        self.send_guard_command(node, command);
         self.mark_dirty(node);
     }
 

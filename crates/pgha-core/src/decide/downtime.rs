@@ -11,8 +11,6 @@ use crate::{Epoch, Level, MemberName, Mono};
 
 /// A PostgreSQL that has not answered or flushed for this long acknowledges no commits either.
 const STALL_MIN: Duration = Duration::from_secs(2);
-/// How long a shutdown waits for logins.
-const LOGIN_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Converting one time from successive reports gives results this far apart.
 const JITTER: Duration = Duration::from_millis(20);
 /// Members report at least this often.
@@ -27,22 +25,13 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
         let was_frozen = at.since(own.at) >= STALL_MIN;
         // Clients that a pooler or proxy holds have waited since the last commit of the drain.
-        let drained = local
-            .draining_since
-            .map(|since| since.max(local.wal_advanced_at));
+        let committed_at = local.wal_advanced_at.max(local.synchronous.unblocked_at);
+        let requested_at = local.stopping.map(|(_, at)| at);
+        let drain = local.draining_since.or(requested_at);
+        let drained = drain.map(|since| since.max(committed_at));
         let at = drained.map_or(at, |drained| drained.min(at));
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
-    }
-    // Sessions keep committing while a shutdown waits for logins to finish. Later WAL is
-    // PostgreSQL's own, or was noticed late by a frozen sidecar.
-    if let Some((own, (_, since))) = last.as_mut().zip(local.stopping)
-        && local.gate_open == Some(own.epoch)
-        && local.wal_advanced_at > since
-        && local.wal_advanced_at <= since + LOGIN_WAIT_MAX
-        && local.wal_advanced_at.since(own.at) <= STALL_MIN
-    {
-        own.at = own.at.max(local.wal_advanced_at);
     }
     let observed = input.peers.values().filter_map(|it| observe(input, it));
     for seen in unreported(input, last).into_iter().chain(observed) {
@@ -56,20 +45,11 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
             last = Some(seen);
         }
     }
-    let Some(epoch) = local.gate_open else {
+    let Some(epoch) = local
+        .gate_open
+        .filter(|it| stopped_at(input, why, *it).is_none())
+    else {
         return last;
-    };
-    // A standby that returns while a shutdown waits for logins releases the blocked commits.
-    // Their sessions have not been terminated yet.
-    let unblocked_at = local.synchronous.unblocked_at;
-    let was_unblocked = local
-        .stopping
-        .is_some_and(|(_, since)| since < unblocked_at && unblocked_at <= since + LOGIN_WAIT_MAX)
-        && last.is_none_or(|it| it.at < unblocked_at);
-    let (at, basis) = match stopped_at(input, why, epoch) {
-        None => (input.now, Basis::Serving),
-        Some(_) if was_unblocked => (unblocked_at, Basis::Stopped),
-        Some(_) => return last,
     };
     let downtime_ms = match last {
         Some(own) if own.epoch == epoch => own.downtime_ms,
@@ -77,8 +57,8 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     };
     Some(LastWritable {
         epoch,
-        at,
-        basis,
+        at: input.now,
+        basis: Basis::Serving,
         downtime_ms,
     })
 }
@@ -113,11 +93,11 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
     });
     // PostgreSQL may have hung between the last probe and the opening or reopening of the gate.
     let reopened_at = local.lease.last_gap.map(|gap| gap.ended);
+    let is_stopping = local.stopping.is_some() || why.state == MemberState::Stopping;
     let serves = local.gate_open == Some(epoch)
         && probe.map(|it| it.at) >= local.gate_opened_at.max(reopened_at)
         && local.lease.holds(epoch)
-        && local.stopping.is_none()
-        && why.state != MemberState::Stopping
+        && (!is_stopping || local.is_stop_delayed)
         && standbys >= Some(set.count());
     let deadlines = local.lease.deadlines.filter(|_| local.lease.epoch == epoch);
     let causes = [

@@ -51,6 +51,8 @@ pub enum Event {
     LinkTestFailed((MemberName, pgha_core::report::Port), pgha_core::Mono),
     /// A batch of idle sessions was terminated.
     IdleDisconnected,
+    /// A stop that waited for logins was sent to PostgreSQL.
+    StopSent,
     /// The outcome of creating and dropping replication slots.
     Slots(Result<(), String>),
     /// User-declared logical slots were created.

@@ -55,6 +55,8 @@ pub struct Local {
     pub probe: Option<Probe>,
     /// The last stop request, and when it was made.
     pub stopping: Option<(StopMode, Mono)>,
+    /// That request waits for logins to finish, so sessions can still commit.
+    pub is_stop_delayed: bool,
     /// The standby that was stopped last had run long enough to be read.
     pub had_time_to_answer: bool,
     /// The one job that runs.
@@ -208,7 +210,7 @@ pub struct Local {
     pub has_proxy_sessions: bool,
     /// Since when the proxies are asked to detach those sessions.
     pub draining_since: Option<Mono>,
-    /// When a probe last found more WAL than the one before.
+    /// About when WAL was last written, according to the probes.
     pub wal_advanced_at: Mono,
     /// When PostgreSQL first failed to answer, or was seen to crash, since its last answer.
     pub failing_since: Option<Mono>,

@@ -19,6 +19,9 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 const UPTIME_MIN: Duration = Duration::from_secs(30);
 /// How long a requested re-clone waits for PostgreSQL to start and be inspected.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// New WAL is dated at most this long after the previous probe, because a frozen sidecar notices
+/// it late.
+const WAL_DELAY: Duration = Duration::from_millis(200);
 
 impl Local {
     /// Records that this process is starting PostgreSQL as `tree`.
@@ -101,6 +104,7 @@ impl Local {
             }
         }
         self.stopping = Some((mode, now));
+        self.is_stop_delayed = false;
         self.had_time_to_answer = self.has_had_time_to_answer(now);
         true
     }
@@ -163,12 +167,9 @@ impl Local {
             self.synchronous
                 .record_probe(&probe, &self.lease, self.latency);
         }
-        if self
-            .probe
-            .as_ref()
-            .is_none_or(|before| before.received < probe.received)
-        {
-            self.wal_advanced_at = probe.at;
+        let before = self.probe.as_ref();
+        if before.is_none_or(|it| it.received < probe.received) {
+            self.wal_advanced_at = before.map_or(probe.at, |it| probe.at.min(it.at + WAL_DELAY));
         }
         // A standby's feedback moves its slot back, even to WAL that has been removed.
         for slot in probe.slots.iter_mut().filter(|it| it.restart_lsn.is_some()) {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::fixtures::{name, report_of};
-use super::handover::handing_over;
 use super::scene::{NOW, Scene};
 use crate::Epoch;
 use crate::command::Command;
@@ -56,47 +55,62 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
     }
 }
 
-#[test]
-fn commits_after_a_stop_request_are_no_downtime() {
-    let (mut scene, requested) = (Scene::new(), NOW - Duration::from_secs(2));
+/// A primary whose stop, requested at the returned time, still waits for logins.
+fn awaiting_logins() -> (Scene, Mono) {
+    let mut scene = super::primary::serving_with(Vec::new());
+    let requested = NOW - Duration::from_secs(4);
     scene.state.level = crate::Level::V0_5;
-    scene.local.last_writable = Some(LastWritable {
-        epoch: Epoch(1),
-        at: requested,
-        basis: Basis::Stopped,
-        downtime_ms: None,
-    });
-    scene.local.gate_open = Some(Epoch(1));
-    scene.local.stopping = Some((StopMode::Fast, requested));
-    scene.local.wal_advanced_at = NOW;
-    assert_eq!(scene.own_report().last_writable.map(|it| it.at), Some(NOW));
-    scene.local.wal_advanced_at = NOW + Duration::from_secs(1);
-    let last = scene.own_report().last_writable.map(|it| it.at);
-    assert_eq!(last, Some(requested), "no session is left by then");
+    scene.local.probe.as_mut().expect("serves").at = NOW;
+    scene.local.request_stop(StopMode::Fast, requested);
+    scene.local.is_stop_delayed = true;
+    (scene, requested)
+}
 
-    let stalled = requested - Duration::from_secs(1);
-    scene.local.last_writable.as_mut().expect("set").at = stalled;
-    scene.local.wal_advanced_at = NOW;
-    let last = scene.own_report().last_writable.map(|it| it.at);
-    assert_eq!(last, Some(stalled), "one WAL record does not undo a stall");
+/// When the downtime begins if PostgreSQL gets the signal now.
+fn send_stop(scene: &mut Scene) -> Option<Mono> {
+    scene.local.last_writable = scene.last_writable();
+    scene.local.is_stop_delayed = false;
+    scene.local.last_writable = scene.last_writable();
+    scene.local.last_writable.map(|it| it.at)
+}
+
+#[test]
+fn commits_while_a_stop_waits_for_logins_are_no_downtime() {
+    for (committed_s, expected_s) in [(1, 1), (60, 4)] {
+        let ((mut scene, _), ago) = (awaiting_logins(), |it| NOW - Duration::from_secs(it));
+        scene.local.wal_advanced_at = ago(committed_s);
+        assert_eq!(send_stop(&mut scene), Some(ago(expected_s)));
+        // Later WAL is PostgreSQL's own.
+        scene.local.wal_advanced_at = NOW;
+        assert_eq!(scene.last_writable().map(|it| it.at), Some(ago(expected_s)));
+    }
+}
+
+#[test]
+fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
+    let (mut scene, requested) = awaiting_logins();
+    scene.local.probe.as_mut().expect("serves").at = requested;
+    scene.local.record_probe(Probe {
+        at: NOW,
+        received: crate::Lsn(1),
+        ..Probe::default()
+    });
+    let began = send_stop(&mut scene).expect("has served");
+    assert!((requested..requested + Duration::from_secs(1)).contains(&began));
 }
 
 #[test]
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
-    let last_writable = |scene: &Scene| scene.own_report().last_writable.map(|it| it.at);
-    for (waiting_commit, expected) in [(Some(1), Some(NOW)), (None, None)] {
-        let (mut scene, _) = handing_over();
-        scene.state.level = crate::Level::V0_5;
+    for is_commit_waiting in [true, false] {
+        let (mut scene, requested) = awaiting_logins();
+        scene.local.wal_advanced_at = requested;
         let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
         scene.local.synchronous.record_start(set, true);
-        scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
         scene.local.record_probe(Probe {
             at: NOW,
-            waiting_commit,
+            waiting_commit: is_commit_waiting.then_some(1),
             ..Probe::default()
         });
-        assert_eq!(last_writable(&scene), None);
-
         let returned = Sender {
             standby: name(3),
             priority: Some(1),
@@ -107,7 +121,8 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
             senders: vec![returned],
             ..Probe::default()
         });
-        assert_eq!(last_writable(&scene), expected, "{waiting_commit:?}");
+        let expected = if is_commit_waiting { NOW } else { requested };
+        assert_eq!(send_stop(&mut scene), Some(expected));
     }
 }
 

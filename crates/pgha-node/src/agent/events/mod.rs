@@ -106,6 +106,7 @@ impl Agent {
             }
             Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
             Event::IdleDisconnected => self.in_flight.disconnecting = false,
+            Event::StopSent => self.local.is_stop_delayed = false,
             Event::Proposed => self.in_flight.proposing = false,
             Event::Adopted(epoch) => {
                 if self.in_flight.adopting == Some(epoch) {

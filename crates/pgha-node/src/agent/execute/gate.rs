@@ -175,7 +175,7 @@ impl Agent {
 
     /// Sends the stop command once all sessions and logins have finished or timed out.
     pub(super) fn stop_when_drained(
-        &self,
+        &mut self,
         epoch: Epoch,
         guard: Arc<GuardHandle>,
         command: GuardCommand,
@@ -188,6 +188,8 @@ impl Agent {
             .state
             .cutover_in_progress()
             .map(|it| it.in_place);
+        let events = self.events();
+        self.local.is_stop_delayed = true;
         tokio::spawn(async move {
             wait_for_drain(&gate, epoch).await;
             let logins = wait_for_logins(&gate, epoch, worker.as_ref());
@@ -200,6 +202,7 @@ impl Agent {
                 worker.await_consumers().await;
             }
             super::send_command(&guard, &command);
+            let _ = events.send(Event::StopSent);
             if let Some(worker) = worker {
                 let server = worker.server();
                 let mut spared = vec![server.config.postgres.replication_user.as_str()];
