@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use pgha_core::decide::Action;
 use pgha_core::major_upgrade::Stage;
 use pgha_core::report::MemberState;
-use pgha_core::{Command, MemberKind, RaftId};
+use pgha_core::{Command, MemberKind, RaftId, Reason};
 
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
@@ -84,6 +84,7 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
             }
             MemberKind::Data => {
                 sidecar.why.state == MemberState::Streaming
+                    && (sidecar.local.slot_copies.ready.is_empty() || !is_turn_taken(world))
                     && node
                         .disk
                         .data
@@ -96,6 +97,12 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
         }
     }
     None
+}
+
+/// Whether a replica restarts for its slot copies. The next one waits, even for a broken member.
+fn is_turn_taken(world: &World) -> bool {
+    let mut sidecars = world.nodes.iter().filter_map(|it| it.sidecar.as_ref());
+    sidecars.any(|it| it.why.reason == Some(Reason::TakesSlots))
 }
 
 pub(super) fn describe_members(world: &World) -> String {
