@@ -14,6 +14,7 @@ use crate::checkers::coverage::UNRECOVERABLE;
 use crate::checkers::failure::Failure;
 use crate::checkers::healthy::unhealthy_reason;
 use crate::checkers::healthy::{may_keep_retrying, was_cut_off};
+use crate::faults::session_proxies::SessionProxies;
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos, SECOND};
@@ -21,6 +22,8 @@ use crate::time::{MS, Nanos, SECOND};
 /// How long the cluster may take to become healthy after all faults have healed. Covers a hung
 /// promotion (30 s) and a replica that finds its WAL removed (30 s).
 const RECOVERY_TIMEOUT: Nanos = 90 * SECOND;
+/// A cutover waits 40 s for the holder of an advisory lock, then 5 s for the proxies.
+const CUTOVER_DELAY: Nanos = 45 * SECOND;
 /// The longest lease that `RECOVERY_TIMEOUT` covers.
 const USUAL_LEASE: Duration = Duration::from_secs(4);
 /// How long a healthy cluster may take to become quiescent.
@@ -138,9 +141,12 @@ impl Checkers {
 }
 
 /// The recovery timeout, extended because the next holder and each restarted voter wait for a long
-/// lease to expire.
+/// lease to expire, and because a transaction that never ends delays a repeated cutover.
 fn recovery_timeout(world: &World) -> Nanos {
-    RECOVERY_TIMEOUT.saturating_add(extra_lease_time(world).saturating_mul(4))
+    let profile = &world.profile;
+    let is_delayed = profile.upgrades && profile.session_proxies == SessionProxies::NeverConfirm;
+    let timeout = RECOVERY_TIMEOUT + if is_delayed { CUTOVER_DELAY } else { 0 };
+    timeout.saturating_add(extra_lease_time(world).saturating_mul(4))
 }
 
 /// Whether the primary assigns a turn to clone while a member is permanently broken. That member
