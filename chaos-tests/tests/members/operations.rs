@@ -3,15 +3,17 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
 use pgha_harness::ctl::Ctl;
 use pgha_harness::member::Component;
+use pgha_harness::process;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{
-    TIMEOUT, assert_prints, finish_converged, path_string, primary_first, set, until_no_quorum,
-    until_prints, until_state,
+    TIMEOUT, assert_prints, finish_converged, path_string, primary_first, set, until_logged,
+    until_no_quorum, until_prints, until_state,
 };
 
 /// Runs a command line, and checks its outcome and reason, such as `refused conflict`.
@@ -138,6 +140,39 @@ async fn a_rolling_restart_survives_the_raft_leader_and_checks_first() -> anyhow
         )],
     )
     .await?;
+    finish_converged(cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_is_not_done_while_the_cluster_may_still_record_a_failure() -> anyhow::Result<()> {
+    let (mut cluster, ctl) = start(ClusterOptions::new(3)).await?;
+    let [primary, replica, other] = primary_first(&cluster).await?;
+    let checkpointer = cluster.member(&replica)?.backends("checkpointer");
+    let checkpointer = checkpointer.first().context("no checkpointer")?.pid;
+    process::signal(checkpointer, Signal::SIGSTOP);
+    let (own, line) = (cluster.ctl_of(&replica)?, format!("checkpoint {replica}"));
+    let lose_quorum = async {
+        let accepted = format!("operator command: checkpoint on {replica}");
+        until_logged(cluster.member(&replica)?, &accepted).await?;
+        // The primary goes last, so that no election begins.
+        for name in [&other, &primary] {
+            cluster.member_mut(name)?.kill(Component::Sidecar)?;
+        }
+        process::signal(checkpointer, Signal::SIGCONT);
+        anyhow::Ok(())
+    };
+    let (result, ()) = tokio::try_join!(expect(&own, &line, "unknown timed_out"), lose_quorum)?;
+    ensure!(text(&result["text"]).contains("completed"), "{result}");
+
+    // The cluster never learns of this one, so it cannot contradict the result.
+    until_no_quorum(&cluster, &replica).await?;
+    expect(&own, &line, "done").await?;
+
+    cluster.member_mut(&replica)?.kill(Component::Sidecar)?;
+    cluster.restart_stopped()?;
+    ctl.run_ok(&["wait"]).await?;
+    let follow = format!("operations follow {}", text(&result["operation"]));
+    expect(&ctl, &follow, "failed interrupted").await?;
     finish_converged(cluster).await
 }
 

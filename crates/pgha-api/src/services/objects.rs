@@ -97,6 +97,6 @@ async fn apply(
         Some(_) => Err(format!("a statement failed; {count}")),
         None => Ok(count),
     };
-    task.finish(result.into()).await;
+    task.finish(&result.into()).await?;
     Ok(task.reply(reply))
 }

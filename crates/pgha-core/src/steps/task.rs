@@ -3,7 +3,7 @@
 
 use super::progress::{Checked, Progress, fail};
 use super::view::View;
-use crate::operation::{Outcome, Record, RefusalCode};
+use crate::operation::{Outcome, OutcomeKind, Record, RefusalCode};
 use crate::{ClusterState, MemberName, Nonce, OperationId};
 
 /// Ends a task whose sidecar is gone.
@@ -33,6 +33,13 @@ pub fn stop_reason(state: &ClusterState, id: &OperationId, member: &MemberName) 
 /// What `member` reports for work that ended with `outcome`.
 pub fn reported_outcome(state: &ClusterState, member: &MemberName, outcome: &Outcome) -> Outcome {
     removal(state, member).unwrap_or_else(|| outcome.clone())
+}
+
+/// Whether the cluster can no longer record anything but `outcome`. Until then [`watch`] may end the
+/// task as failed, so the client must not be told of a success.
+pub fn is_final(state: &ClusterState, id: &OperationId, outcome: &Outcome) -> bool {
+    let recorded = state.operations.get(id).and_then(|it| it.outcome.as_ref());
+    recorded.map_or(OutcomeKind::Failed, |it| it.kind) == outcome.kind
 }
 
 /// A removed member can no longer record a result, so the cluster records a failure.

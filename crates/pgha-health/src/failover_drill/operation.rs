@@ -64,7 +64,8 @@ pub(super) async fn start(
 }
 
 impl Drill {
-    /// Runs the drill, and records its outcome. An error means that the primary was not changed.
+    /// Runs the drill, and records its outcome. An error means that the primary was not changed, or
+    /// that the outcome could not be recorded.
     pub(super) async fn run(
         self,
         monitor: &Arc<HealthMonitor>,
@@ -77,7 +78,7 @@ impl Drill {
             Ok((report, code)) => Outcome::failed(*code, report.summary()),
             Err(status) => commit::as_refusal(status),
         };
-        self.task.finish(outcome).await;
+        self.task.finish(&outcome).await?;
         result.map(|(report, _)| report)
     }
 

@@ -2,16 +2,22 @@
 //! the process disappears.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::operation::{Outcome, Record, Step};
-use pgha_core::steps::task::{reported_outcome, stop_reason};
+use pgha_core::steps::task::{is_final, reported_outcome, stop_reason};
+use pgha_proto::v1::outcome::Kind;
+use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use super::{commit, local_operations};
 use crate::context::Node;
-use crate::rpc::progress::{ProgressSender, send_accepted, send_result};
-use crate::rpc::{RefusalCode, has_reason};
+use crate::rpc::progress::{ProgressSender, send_accepted, send_outcome, send_result};
+use crate::rpc::{RefusalCode, has_reason, is_outcome_unknown};
+
+/// How long a finished task waits for a quorum to record its outcome.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running task. It must be ended with [`Task::finish`] or [`Task::run`].
 #[must_use]
@@ -19,6 +25,8 @@ pub struct Task {
     node: Arc<Node>,
     record: Record,
     is_recorded: bool,
+    /// The start may be in the Raft log, so that the Raft leader can end the task too.
+    is_watched: bool,
 }
 
 /// Whether the work of a task can be abandoned halfway.
@@ -41,23 +49,27 @@ impl Task {
             is_cancelable: cancelable == Cancelable::Yes,
         }];
         let is_recorded = commit::are_recorded(node.require_joined()?);
+        let started = match is_recorded {
+            true => Some(commit::start(node, &record).await),
+            false => None,
+        };
+        let is_watched = started
+            .as_ref()
+            .is_some_and(|it| it.as_ref().err().is_none_or(is_outcome_unknown));
         let task = Self {
             node: Arc::clone(node),
             record,
             is_recorded,
+            is_watched,
         };
         let record = &task.record;
-        let started = match is_recorded {
-            true => Some(commit::start(node, record).await),
-            false => None,
-        };
         match started {
             Some(Err(status)) if has_reason(&status, RefusalCode::Conflict) => {
                 return Err(commit::refuse(node, record, status).await);
             }
             Some(Err(status)) if !record.locks.is_empty() => {
                 // The start may have been committed nevertheless.
-                task.finish(commit::as_refusal(&status)).await;
+                commit::end(node, record, commit::as_refusal(&status)).await;
                 return Err(status);
             }
             None | Some(Err(_)) if record.locks.is_empty() => {
@@ -101,11 +113,22 @@ impl Task {
         self.stop_reason_in(&view.state)
     }
 
-    /// Records the outcome.
-    pub async fn finish(&self, outcome: Outcome) {
+    /// Records the outcome, and returns what to tell the client. An error means that the cluster
+    /// may record another.
+    pub async fn finish(&self, outcome: &Outcome) -> Result<Outcome, Status> {
+        let (id, name) = (&self.record.id, &self.node.config.name);
+        let mut state = self.node.require_joined()?.raft.state();
+        let outcome = reported_outcome(&state.borrow().state, name, outcome);
         if self.is_recorded {
-            commit::end(&self.node, &self.record, outcome).await;
+            commit::end(&self.node, &self.record, outcome.clone()).await;
         }
+        let recorded = state.wait_for(|it| !self.is_watched || is_final(&it.state, id, &outcome));
+        if matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
+            return Ok(outcome);
+        }
+        let text = format!("{}, but the cluster has not recorded that", outcome.text);
+        let status = Status::deadline_exceeded(text);
+        Err(commit::name_if_unknown(status, &self.record))
     }
 
     /// A reply that names this operation.
@@ -124,13 +147,10 @@ impl Task {
             result = work => result.into(),
             Some(outcome) = self.wait_for_stop() => outcome,
         };
-        let name = &self.node.config.name;
-        let reported = match self.node.joined() {
-            Some(joined) => reported_outcome(&joined.raft.state().borrow().state, name, &outcome),
-            None => outcome.clone(),
-        };
-        self.finish(reported.clone()).await;
-        send_result(sender, self.id(), reported, None).await;
+        match self.finish(&outcome).await {
+            Ok(reported) => send_result(sender, self.id(), reported, None).await,
+            Err(why) => send_outcome(sender, Kind::TimedOut, why.message().to_owned()).await,
+        }
         outcome
     }
 }

@@ -8,7 +8,8 @@ use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::operation::{
-    Change, Maintenance, Outcome, OutcomeKind, Record, RequestId, RequestState, Transition, Update,
+    Change, Maintenance, Outcome, OutcomeKind, Record, RefusalCode, RequestId, RequestState,
+    Transition, Update,
 };
 use crate::report::{MemberReport, OperationEvidence, Processes, ReleaseNote};
 use crate::steps::{Requested, RollingRestart, task};
@@ -438,4 +439,19 @@ fn a_removed_member_stops_its_task_and_reports_no_success() {
     assert_eq!(task::reported_outcome(&state, &name(3), &done), stop);
     assert_eq!(task::stop_reason(&state, &id, &name(1)), None);
     assert_eq!(task::reported_outcome(&state, &name(1), &done), done);
+}
+
+#[test]
+fn only_a_failure_of_a_task_is_final_before_it_is_recorded() {
+    let (mut state, id) = (cluster().state, "a".into());
+    let done = Outcome::done("backed up".to_owned());
+    let failed = Outcome::failed(RefusalCode::Interrupted, "restarted".to_owned());
+    for (recorded, is_done) in [(None, false), (Some(&failed), false), (Some(&done), true)] {
+        state.operations.records = vec![Record {
+            outcome: recorded.cloned(),
+            ..Record::new("a".into(), "backup", "backup", String::new(), String::new())
+        }];
+        assert_eq!(task::is_final(&state, &id, &done), is_done);
+        assert_eq!(task::is_final(&state, &id, &failed), !is_done);
+    }
 }
