@@ -14,7 +14,7 @@ use super::{
     boot, ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows,
     until_finding, with_backup,
 };
-use crate::helpers::{TIMEOUT, assert_prints, metric_of, until_prints, until_rows};
+use crate::helpers::{TIMEOUT, assert_prints, metric_of, until_prints, until_rows, until_value};
 use crate::standby_cluster::{demote_to_standby, insert_rows};
 
 async fn listed(cluster: &Cluster, what: &str) -> Result<usize> {
@@ -80,6 +80,9 @@ async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
         cluster.members[0].directory.clone(),
         cluster.scratch.path().join("snapshot"),
     );
+    // An asynchronous push can complete the backup before `archive_command` has returned.
+    let waiting = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
+    until_value(&cluster.direct("n1")?, waiting, &0_i64).await?;
     power_off(&mut cluster)?;
     run_ok(Command::new("cp").arg("-a").args([&host, &snapshot]))?;
     boot(&mut cluster).await?;
