@@ -15,8 +15,8 @@ BUILT = $(TARGET)/debug
 BUILD = $(CARGO) build --workspace --locked --example pgha-guard-test --bin pgha --bin pgha-ctl
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
 VERSIONS ?= 13 14 16 17 18 19
-# What `make upgrade-test` rolls this checkout out over: the newest release, 0.5.0.
-FROM ?= f761c548
+# What `make upgrade-test` rolls this checkout out over: the newest release, 0.6.0.
+FROM ?= b2dbf52a
 # The processor that the parts of a release are for, amd64 or arm64; empty for this machine's.
 export ARCH ?=
 # The major versions of PostgreSQL that get an image, from 14 to 19.

@@ -81,7 +81,7 @@ async fn a_trial_restore_and_a_pending_restore_are_kept() -> anyhow::Result<()> 
     cluster.restart_stopped()?;
     cluster.wait_healthy(TIMEOUT).await?;
     let files = ["pgbackrest/proof.json", "pgbackrest/restored.json"];
-    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         restart_with(&mut cluster, release, &files).await?;
         let proof: Value = fixture(release, files[0])?.parse()?;
         let restored: Value = fixture(release, files[1])?.parse()?;

@@ -6,7 +6,7 @@ use pgha_pgbackrest::archive;
 
 #[test]
 fn the_repository_and_the_last_archived_file_are_known() {
-    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         let path = format!("../../fixtures/{release}/member/pgbackrest");
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
         assert!(archive::is_known_repository(&directory, "/srv/repository"));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::repository::archive::Archive;
 
-const FILE: &str = "pgha-damage.json";
+pub(super) const FILE: &str = "pgha-damage.json";
 
 /// Any member may write it. An entry that a concurrent write loses is found again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

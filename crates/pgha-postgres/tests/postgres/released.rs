@@ -44,16 +44,21 @@ fn released_rewind_marker_is_found() {
 
 #[test]
 fn released_restore_and_clone_markers_are_found() {
-    let marks = fixtures("0.5.0").join("marks");
-    assert!(restored::is_installed(&marks));
-    assert!(marks.join(swap::COPIED_FILE).exists());
+    for release in &RELEASES[4..] {
+        let marks = fixtures(release).join("marks");
+        assert!(restored::is_installed(&marks));
+        assert!(marks.join(swap::COPIED_FILE).exists());
+    }
 }
 
 #[test]
 fn released_summaries_of_discarded_wal_are_read_unchanged() {
-    let saved = discarded_wal::list(&fixtures("0.5.0").join("member/discarded-wal"));
-    assert!(!saved.is_empty());
-    for (_, directory) in saved {
+    let list = |release: &&str| {
+        let saved = discarded_wal::list(&fixtures(release).join("member/discarded-wal"));
+        assert!(!saved.is_empty(), "{release}");
+        saved
+    };
+    for (_, directory) in RELEASES[4..].iter().flat_map(list) {
         let text = fs::read_to_string(directory.join("summary.json")).expect("there");
         let summary: DiscardedWal = serde_json::from_str(&text).expect("read");
         let present = serde_json::to_value(summary).expect("written");
