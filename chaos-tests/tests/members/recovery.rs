@@ -52,6 +52,9 @@ async fn with_backup(options: ClusterOptions) -> Result<Cluster> {
     Ok(cluster)
 }
 
+/// The option that [`stored_file`] needs.
+const UNBUNDLED: &str = "repo1-bundle=n";
+
 /// A table's file in the newest backup.
 async fn stored_file(cluster: &Cluster, table: &str) -> Result<PathBuf> {
     let path: String = cluster

@@ -134,6 +134,7 @@ impl Conf {
                 .entry("repo1-retention-full-type".to_owned())
                 .or_insert_with(|| kind.to_owned());
         }
+        add_speed_defaults(&mut global);
         // pgBackRest warns at every call if this deprecated option stands beside `compress-type`.
         let compression = match global.remove("compress").as_deref() {
             Some("n") => "none",
@@ -188,6 +189,23 @@ impl Conf {
             None => lines.add("pg1-path", &"/nowhere"),
         }
         lines.0
+    }
+}
+
+/// By its own defaults, pgBackRest copies with one process, and stores each file separately.
+fn add_speed_defaults(options: &mut Options) {
+    let is_given =
+        |name| options.contains_key(name) || options.contains_key(&format!("backup:{name}"));
+    // pgBackRest cannot link files in bundles.
+    let may_bundle = !is_given("repo1-bundle") && !is_given("repo1-hardlink");
+    if !is_given("process-max") {
+        // Most cores are left to PostgreSQL.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let processes = (cores / 4).clamp(2, 8);
+        options.insert("backup:process-max".to_owned(), processes.to_string());
+    }
+    if may_bundle {
+        options.insert("backup:repo1-bundle".to_owned(), "y".to_owned());
     }
 }
 
@@ -261,6 +279,7 @@ mod tests {
             "compress-type=zst",
             "exclude=base/1",
             "exclude=base/2",
+            "repo1-bundle=y",
             "repo1-cipher-pass=hush",
             "repo1-host=n3",
             "repo1-path=/backup",
@@ -277,7 +296,7 @@ mod tests {
             !text.contains("lz4") && !text.contains("compress="),
             "{text}"
         );
-        let of_command = "\n[global:archive-push]\ncompress-level=3\n\n[main]\n";
+        let of_command = "\n[global:archive-push]\ncompress-level=3\n\n[global:backup]\n";
         assert!(text.contains(of_command), "{text}");
         assert!(!write("n3").contains("repo1-host="), "its own directory");
         let mode = fs::metadata(file_in(&conf.directory))

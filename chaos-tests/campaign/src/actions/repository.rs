@@ -28,7 +28,7 @@ pub(super) async fn damaged_file(mut actor: Actor<'_>) -> Result<()> {
     let (name, pattern) = if actor.chance(0.5) {
         operator.insist("backup now --yes --kind full").await?;
         let label = world.backup_labels().pop_last().context("no backup")?;
-        (label.clone(), format!("*/{label}/pg_data/global/1262*"))
+        (label.clone(), format!("*/{label}/bundle/1"))
     } else {
         // The times that were advertised before end in the first of these segments.
         let mut segments: Vec<String> = Vec::new();

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use pgha_harness::member::{Component, Member};
 use pgha_harness::{Cluster, netns, process, wait};
 
-use super::{block, boot, ctl, options, release, repository, stored_file};
+use super::{UNBUNDLED, block, boot, ctl, options, release, repository, stored_file};
 use crate::backup::{PGBACKREST, enable_backups};
 use crate::helpers::{
     TIMEOUT, finish_converged, primary_first, set, skip_if_missing, until_detail, until_logged,
@@ -20,6 +20,7 @@ use crate::helpers::{
 async fn cluster() -> Result<Cluster> {
     let mut options = options(3)
         .flag("--backup-clone-min", "0")
+        .flag("--backup-option", UNBUNDLED)
         .initial("postgres.parameters.max_slot_wal_keep_size", "64MB");
     options.loop_disks = true;
     let mut cluster = Cluster::prepare(options.in_namespaces())?;

@@ -10,8 +10,8 @@ use pgha_harness::process::{KillOnDrop, run_ok};
 use pgha_harness::{ClusterOptions, plain, wait};
 
 use super::{
-    COUNT, block, boot, ctl, options, prepare_copy, repository, restore_from, restored_rows,
-    stored_file, with_backup,
+    COUNT, UNBUNDLED, block, boot, ctl, options, prepare_copy, repository, restore_from,
+    restored_rows, stored_file, with_backup,
 };
 use crate::helpers::{
     TIMEOUT, assert_prints, path_string, primary_first, set, until_prints, until_rows,
@@ -252,7 +252,7 @@ async fn a_test_restore_runs_beside_a_restore_that_awaits_inspection() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_fails_when_its_member_is_removed() -> Result<()> {
-    let cluster = with_backup(options(3)).await?;
+    let cluster = with_backup(options(3).flag("--backup-option", UNBUNDLED)).await?;
     let [_, replica, _] = primary_first(&cluster).await?;
     let port = cluster.read_write("n1")?;
     port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
