@@ -102,6 +102,8 @@ impl World {
                 format!("the source is on timeline {}", history.timeline)
             }
             Command::Notification(notice) => format!("people hear of {:?}", notice.about),
+            Command::RaiseReplicationLimit(limit) => format!("members get {limit} WAL senders"),
+            Command::Part(part) => format!("part {} of {}", part.number + 1, part.count),
             Command::Notified { target, upto } => format!("{target} heard up to {upto}"),
             Command::LocalCommits { epoch, value } => {
                 format!("synchronous_commit of epoch {epoch} is {value:?}")

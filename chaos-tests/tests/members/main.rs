@@ -4,6 +4,7 @@
 mod access;
 mod adopt;
 mod adopt_managed;
+mod age;
 mod apply;
 mod background_tasks;
 mod backup;

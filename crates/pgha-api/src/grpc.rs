@@ -15,6 +15,7 @@ use pgha_major_upgrade::UpgradeService;
 use pgha_node::access::{self, Authorized, IncomingConnection};
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
+use pgha_proto::MESSAGE_BYTES_MAX;
 use pgha_proto::v1::admin_server::AdminServer;
 use pgha_proto::v1::backup_server::BackupServer;
 use pgha_proto::v1::lease_server::LeaseServer;
@@ -38,8 +39,6 @@ use crate::services::{
 
 /// Only used to close the connections of dead hosts; nothing waits for that.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Everything but snapshots is small, and those come in pieces.
-const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const STREAMS_MAX: u32 = 256;
 /// Connections that may wait to be served.
 const WAITING_MAX: usize = 64;

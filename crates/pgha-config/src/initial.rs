@@ -35,6 +35,8 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
             return Err(refused(format!("{key} is specified more than once")));
         }
     }
+    let size = settings.check_size(&Settings::default());
+    size.map_err(|error| ConfigError::refused(KEY, error.to_string()))?;
     if let Some(why) = settings.commit_conflict() {
         return Err(ConfigError::refused(KEY, why));
     }

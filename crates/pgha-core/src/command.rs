@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::notification::Notification;
 use crate::operation::{Change, Operation, Update};
+use crate::parts::Part;
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
@@ -176,6 +177,10 @@ pub enum Command {
         /// See [`crate::notification::Notifications::sent`].
         upto: u64,
     },
+    /// Raises [`crate::ClusterState::replication_limit`].
+    RaiseReplicationLimit(u32),
+    /// A part of a command that is too large for one entry.
+    Part(Part),
 }
 
 /// See [`Command::Synchronize`].
@@ -361,9 +366,12 @@ pub struct Opened {
     pub fork_lsn: Option<Lsn>,
     /// End of the record that stored the fork id. Promotions only.
     pub fork_row_lsn: Option<Lsn>,
-    /// The timeline's history file. Promotions only, from feature level 11.
+    /// The end of the timeline's history file. Promotions only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
+    /// The CRC-32 of what comes before `history`, which is the parent timeline's history file.
+    #[serde(default, skip_serializing_if = "crate::member::is_zero")]
+    pub history_prefix: u32,
     /// Times since the fault was seen.
     pub steps: Vec<TimedStep>,
 }
@@ -424,6 +432,7 @@ impl Command {
             | Self::LowerLeaseCeiling { .. }
             | Self::LocalCommits { .. }
             | Self::Track(_) => Level::V0_5,
+            Self::RaiseReplicationLimit(_) | Self::Part(_) => Level::V0_7,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }

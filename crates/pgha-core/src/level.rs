@@ -33,8 +33,11 @@ impl Level {
     /// The level of release 0.6.0: members report their links and offer to replace a primary that
     /// cannot commit, and a history file can hold a fork id.
     pub const V0_6: Self = Self(11);
+    /// The level of release 0.7.0: commands in parts, messages that omit the known part of the
+    /// timeline history, and a limit of WAL senders and slots that follows their use.
+    pub const V0_7: Self = Self(12);
     /// The highest level that this binary supports.
-    pub const KNOWN: Self = Self::V0_6;
+    pub const KNOWN: Self = Self::V0_7;
 
     /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
     /// no field for it.

@@ -99,12 +99,8 @@ pub(crate) const fn is_false(value: &bool) -> bool {
     !*value
 }
 
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-pub(crate) const fn is_zero(value: &u64) -> bool {
-    *value == 0
+pub(crate) fn is_zero<T: From<u8> + PartialEq>(value: &T) -> bool {
+    *value == 0.into()
 }
 
 const fn default_priority() -> u32 {

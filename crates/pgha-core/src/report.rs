@@ -118,6 +118,9 @@ pub struct MemberReport {
     /// declared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logical: BTreeMap<String, (u32, String)>,
+    /// A primary: the users' replication slots, and their WAL senders without a slot.
+    #[serde(default, skip_serializing_if = "crate::member::is_zero")]
+    pub replication_clients: usize,
     /// A primary: the declared logical slots that it created.
     #[serde(default)]
     pub slots_made: Vec<SlotMade>,
@@ -421,6 +424,7 @@ impl MemberReport {
             slots: Vec::new(),
             declared: Vec::new(),
             logical: BTreeMap::new(),
+            replication_clients: 0,
             slots_made: Vec::new(),
             slots_missing: Vec::new(),
             lease_shortened: None,

@@ -129,26 +129,62 @@ impl SourceHistory {
     /// Converts the history to this cluster's lineage. Timeline ids that were assigned here stay
     /// reserved.
     pub fn lineage(&self, before: &Lineage) -> Lineage {
-        let mut ancestors = self.left.iter().map(|(timeline, at)| (*timeline, *at));
-        let children = self.left.keys().skip(1).chain([&self.timeline]);
-        let forks = children.zip(&mut ancestors).map(|(child, (parent, at))| {
+        let forks = self.forks().map(|(child, parent, fork_lsn, fork_id)| {
             let fork = Fork {
                 epoch: Epoch::NONE,
                 node: None,
                 parent,
-                fork_lsn: at,
-                fork_id: self.fork_ids.get(child).cloned().unwrap_or_default(),
+                fork_lsn,
+                fork_id: fork_id.into(),
                 fork_row_lsn: None,
             };
-            (*child, fork)
+            (child, fork)
         });
-        let forks: BTreeMap<_, _> = forks.collect();
         Lineage {
-            root: self.left.keys().next().copied().unwrap_or(self.timeline),
+            root: self.root(),
             head: self.timeline,
-            forks,
+            forks: forks.collect(),
             highest: before.highest.max(self.timeline),
         }
+    }
+
+    /// Whether [`Self::lineage`] would change nothing. Every decision asks this, so it copies nothing.
+    pub(crate) fn is_same_as(&self, lineage: &Lineage) -> bool {
+        let is_followed =
+            |it: &Fork| it.epoch == Epoch::NONE && it.node.is_none() && it.fork_row_lsn.is_none();
+        let forks = lineage.forks.iter();
+        let forks = forks.map(|(child, it)| (*child, it.parent, it.fork_lsn, it.fork_id.as_str()));
+        (lineage.root, lineage.head) == (self.root(), self.timeline)
+            && lineage.highest >= self.timeline
+            && lineage.forks.values().all(is_followed)
+            && forks.eq(self.forks())
+    }
+
+    /// The history without its earlier timelines, for members that know them.
+    pub(crate) const fn abridged(&self) -> Self {
+        Self {
+            system_identifier: self.system_identifier,
+            timeline: self.timeline,
+            left: BTreeMap::new(),
+            fork_ids: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn is_abridged(&self) -> bool {
+        self.timeline.0 > 1 && self.left.is_empty()
+    }
+
+    fn root(&self) -> TimelineId {
+        self.left.keys().next().copied().unwrap_or(self.timeline)
+    }
+
+    /// Each timeline after the root, with its parent, switch point and fork id.
+    fn forks(&self) -> impl Iterator<Item = (TimelineId, TimelineId, Lsn, &str)> {
+        let children = self.left.keys().skip(1).chain([&self.timeline]);
+        children.zip(&self.left).map(|(child, (parent, at))| {
+            let fork_id = self.fork_ids.get(child).map_or("", ForkId::as_str);
+            (*child, *parent, *at, fork_id)
+        })
     }
 }
 

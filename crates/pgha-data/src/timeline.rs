@@ -13,6 +13,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use pgha_core::lineage::HistoryEnd;
 use pgha_core::{Lsn, TimelineId};
 
 use crate::files::{
@@ -260,10 +261,7 @@ pub fn correct_history(data_dir: &Path, timeline: TimelineId) -> Result<(), Time
     let left = ancestors
         .iter()
         .position(|ancestor| Some(ancestor.switch) >= end);
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
+    let lines: Vec<&str> = entry_lines(&text).collect();
     let (Some(left), Some((_, how))) = (left, lines.last().and_then(|last| last.split_once('\t')))
     else {
         return Ok(());
@@ -276,15 +274,17 @@ pub fn correct_history(data_dir: &Path, timeline: TimelineId) -> Result<(), Time
     Ok(write_atomically(&path, text.as_bytes())?)
 }
 
+/// The lines that name an ancestor. PostgreSQL allows empty lines and comments between them.
+fn entry_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
 /// Returns all lines, or an error for the first corrupt one. Positions may decrease, but timeline
 /// numbers may not: no server writes that.
 fn parse_lines(timeline: TimelineId, text: &str) -> Result<Vec<Ancestor>, TimelineError> {
     let mut ancestors: Vec<Ancestor> = Vec::new();
-    for line in text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-    {
+    for line in entry_lines(text) {
         let wrong = || TimelineError::InvalidLine {
             timeline,
             line: line.to_owned(),
@@ -315,19 +315,47 @@ pub fn read_history(data_dir: &Path, timeline: TimelineId) -> Result<Vec<Ancesto
     parse_history(timeline, &history_text(data_dir, timeline)?)
 }
 
-/// Stores the primary's history file of `timeline` as a WAL receiver would, unless there is one. If
-/// the standby `archives` WAL, the file is queued for that.
-pub fn install_history(
+/// What the history file of `timeline` adds to that of the timeline before it, if it continues that
+/// file with one line.
+pub fn history_end(
     data_dir: &Path,
     timeline: TimelineId,
-    text: &str,
+) -> Result<Option<HistoryEnd>, TimelineError> {
+    let (text, before) = (
+        history_text(data_dir, timeline)?,
+        history_before(data_dir, timeline)?,
+    );
+    let end = text.strip_prefix(&before);
+    let end = end.filter(|end| end.trim().lines().count() == 1);
+    Ok(end.map(|end| HistoryEnd {
+        timeline,
+        prefix: crc32fast::hash(before.as_bytes()),
+        text: end.to_owned(),
+    }))
+}
+
+/// The history file of the timeline before `timeline`. Timeline 1 has none.
+fn history_before(data_dir: &Path, timeline: TimelineId) -> Result<String, FileError> {
+    let before = TimelineId(timeline.0.saturating_sub(1));
+    Ok(read_if_present(&history_path(data_dir, before))?.unwrap_or_default())
+}
+
+/// Stores the primary's history file as a WAL receiver would. If the standby `archives` WAL, the
+/// file is queued for that. Leaves the file to the receiver if the result would differ from the
+/// primary's, because an archive accepts only one version.
+pub fn install_history(
+    data_dir: &Path,
+    end: &HistoryEnd,
     archives: bool,
 ) -> Result<(), TimelineError> {
+    let timeline = end.timeline;
     let path = history_path(data_dir, timeline);
-    if fs::exists(&path).at("inspect", &path)? {
+    let before = history_before(data_dir, timeline)?;
+    if fs::exists(&path).at("inspect", &path)? || crc32fast::hash(before.as_bytes()) != end.prefix {
         return Ok(());
     }
-    parse_lines(timeline, text)?;
+    let text = before + &end.text;
+    parse_lines(timeline, &text)?;
     write_atomically(&path, text.as_bytes())?;
     let status = format!(
         "{}.{}",

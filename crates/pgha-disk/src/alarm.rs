@@ -91,11 +91,9 @@ fn check_disks(
 
 impl DiskAlarm {
     fn clean_up(&mut self, node: &Node, disk: &Disk, now: Duration) {
-        if let Some(server) = node.server.as_ref().filter(|_| holds(disk, STORE))
-            && let Err(error) =
-                leftovers::rotate_log(&server.log_path(), leftovers::log_limit(disk))
-        {
-            tracing::debug!(%error, "could not rotate the PostgreSQL log");
+        if let Some(server) = node.server.as_ref().filter(|_| holds(disk, STORE)) {
+            let rotated = leftovers::rotate_log(&server.log_path(), leftovers::log_limit(disk));
+            (node.findings).attempted_minor("rotate the PostgreSQL log", rotated.err());
         }
         if self.cleanup.observe(disk, node.is_serving(), now) {
             leftovers::delete(node, disk);

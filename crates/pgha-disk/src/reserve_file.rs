@@ -87,24 +87,25 @@ impl ReserveFile {
 
     /// Grows the file on the disk of `directory` towards `wanted` bytes, by at most `spare`.
     /// Returns the number of bytes added.
-    pub(crate) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> u64 {
+    pub(crate) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> nix::Result<u64> {
         let held = self.bytes();
         let more = wanted.saturating_sub(held).min(spare);
         if more < STEP_MIN {
-            return 0;
+            return Ok(0);
         }
         if let Self::Anonymous(file @ None) = self {
             *file = tempfile::tempfile_in(directory).ok();
         }
-        let Some(file) = self.open() else { return 0 };
+        let Some(file) = self.open() else {
+            return Ok(0);
+        };
         let (from, length) = (held.cast_signed(), more.cast_signed());
         if let Err(error) = fallocate(&file, FallocateFlags::empty(), from, length) {
-            tracing::debug!(%error, directory = %directory.display(), "could not allocate the disk reserve");
             // A failed call may leave a partial allocation.
             let _ = file.set_len(held);
-            return 0;
+            return Err(error);
         }
-        more
+        Ok(more)
     }
 }
 
@@ -120,11 +121,15 @@ mod tests {
         let named = ReserveFile::Named(directory.path().join("reserve"));
         for (mut reserve_file, names) in [(ReserveFile::Anonymous(None), 0), (named, 1)] {
             assert_eq!(
-                reserve_file.fill(directory.path(), 16 << 20, 6 << 20),
+                reserve_file
+                    .fill(directory.path(), 16 << 20, 6 << 20)
+                    .unwrap(),
                 6 << 20
             );
             assert_eq!(
-                reserve_file.fill(directory.path(), 16 << 20, 1 << 30),
+                reserve_file
+                    .fill(directory.path(), 16 << 20, 1 << 30)
+                    .unwrap(),
                 10 << 20
             );
             let file = reserve_file.open().expect("a file");

@@ -78,7 +78,13 @@ impl Volume {
     }
 
     /// Shrinks or grows the reserve file, and updates the free space in `disk`.
-    fn maintain_reserve(&mut self, disk: &mut Disk, reserved: u64, segment: u64) -> FreeSpace {
+    fn maintain_reserve(
+        &mut self,
+        node: &Node,
+        disk: &mut Disk,
+        reserved: u64,
+        segment: u64,
+    ) -> FreeSpace {
         // PostgreSQL waits where less is free.
         let needed = MIN_FREE_BYTES + segment;
         // A process that is still writing would take the released space too. Most stop once the
@@ -95,7 +101,13 @@ impl Volume {
         // `disk.reserve` may be less than at the last start.
         disk.free_bytes += self.reserve_file.shrink_to(held);
         let above = disk.free_bytes.saturating_sub(reserved);
-        disk.free_bytes -= self.reserve_file.fill(disk.path.as_ref(), held, above);
+        match self.reserve_file.fill(disk.path.as_ref(), held, above) {
+            Ok(added) => disk.free_bytes -= added,
+            Err(error) => {
+                let error = format!("{}: {error}", disk.path);
+                (node.findings).attempted_minor("allocate the disk reserve", Some(error));
+            }
+        }
         (self.free, disk.held_bytes) = (disk.free_bytes, self.reserve_file.bytes());
         let spare = disk.free_bytes.saturating_sub(reserved);
         // WAL files come and go, so space for one or two of them does not clear the full state.
@@ -133,7 +145,7 @@ impl Volumes {
                 .0
                 .entry(device)
                 .or_insert_with(|| Volume::new(node, &disk));
-            let space = volume.maintain_reserve(&mut disk, reserved, segment);
+            let space = volume.maintain_reserve(node, &mut disk, reserved, segment);
             if has_postgres(&disk) {
                 measured.free_space = measured.free_space.max(space);
             }

@@ -154,13 +154,14 @@ impl WalLimiter {
 
     async fn cancel_writers(&self) {
         let Some(session) = &self.session else { return };
-        match sql::cancel_wal_writers(session, STATEMENT_TIMEOUT).await {
-            Ok(pids) if pids.is_empty() => {}
-            Ok(pids) => tracing::warn!(
+        let canceled = sql::cancel_wal_writers(session, STATEMENT_TIMEOUT).await;
+        let step = "cancel the statements that write WAL";
+        (self.node.findings).attempted_minor(step, canceled.as_ref().err());
+        if let Some(pids) = canceled.ok().filter(|pids| !pids.is_empty()) {
+            tracing::warn!(
                 pids = pids.join(","),
                 "the disk is full: cancelled statements that write WAL faster than checkpoints free it"
-            ),
-            Err(error) => tracing::debug!(%error, "could not cancel the statements that write WAL"),
+            );
         }
     }
 
@@ -262,15 +263,15 @@ impl WalLimiter {
     /// Otherwise PostgreSQL would stay blocked even after the archive is repaired.
     fn free_for_a_checkpoint(&self, space: WalSpace, kept: &RetainedWal) {
         let wal_dir = self.server.layout.data_dir.join("pg_wal");
-        match blocking_io(|| {
+        let removed = blocking_io(|| {
             remove_old_wal(&wal_dir, kept.needed_from, space.segment, kept.archives)
-        }) {
-            Ok(files) if files.is_empty() => {}
-            Ok(files) => tracing::warn!(
+        });
+        (self.node.findings).attempted_minor("remove old WAL files", removed.as_ref().err());
+        if let Some(files) = removed.ok().filter(|files| !files.is_empty()) {
+            tracing::warn!(
                 ?files,
                 "removed WAL files that are no longer needed, because PostgreSQL is waiting for free space"
-            ),
-            Err(error) => tracing::debug!(%error, "could not remove old WAL files"),
+            );
         }
     }
 
@@ -296,7 +297,7 @@ impl WalLimiter {
                 session.checkpoint(CHECKPOINT_TIMEOUT).await
             };
             if let Err(error) = requested.await {
-                tracing::debug!(%error, "could not run a checkpoint to free WAL");
+                tracing::warn!(%error, "could not run a checkpoint to free WAL");
             }
         }));
     }

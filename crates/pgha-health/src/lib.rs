@@ -13,6 +13,7 @@ pub mod drift;
 pub mod failover_drill;
 pub mod metrics;
 pub mod probe;
+mod rotation;
 pub mod sql;
 pub mod state;
 pub mod tasks;

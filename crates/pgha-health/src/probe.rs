@@ -38,8 +38,8 @@ pub async fn probe_local(
     monitor: &HealthMonitor,
     request: &v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
-    if let Some(read) = request.read_profile {
-        return crate::drift::profile_reply(monitor, read).await;
+    if request.read_profile.is_some() {
+        return crate::drift::profile_reply(monitor, request).await;
     }
     let server = monitor
         .node

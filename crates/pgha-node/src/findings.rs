@@ -1,15 +1,20 @@
 //! Problems on this member that need an operator. `status`, `doctor`, the web UI and notifications
 //! read them from here.
 
+mod retries;
+
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::profile::Readiness;
 use pgha_core::report::Finding;
 use pgha_core::text::single_line;
+use pgha_guard::clock;
 
 use crate::wake::Wake;
+use retries::Retries;
 
 /// The finding for a replica whose replay an operator has paused.
 pub(crate) const REPLAY_PAUSED: &str = "replay";
@@ -32,6 +37,8 @@ pub struct LocalFindings {
     problems: RankedFindings,
     /// Things that still work but will need an operator soon.
     warnings: RankedFindings,
+    retries: Mutex<Retries>,
+    minor_retries: Mutex<Retries>,
     /// Wakes the agent, which reports changes to the other members.
     wake: Wake,
 }
@@ -41,12 +48,30 @@ impl LocalFindings {
         Self {
             problems: Mutex::default(),
             warnings: Mutex::default(),
+            retries: Mutex::default(),
+            minor_retries: Mutex::default(),
             wake,
         }
     }
 
     pub fn all(&self) -> BTreeMap<String, Finding> {
-        without_ranks(&self.problems)
+        let mut problems = without_ranks(&self.problems);
+        problems.extend(self.retries.lock().findings(clock::now()));
+        problems
+    }
+
+    /// Records an attempt at a step that is retried until it succeeds, such as "update replication
+    /// slots". An error that persists becomes a problem. Returns the delay before the next attempt.
+    pub fn attempted(&self, step: &'static str, error: Option<impl Display>) -> Duration {
+        let error = error.map(|it| format!("{it:#}"));
+        self.retries.lock().record(step, error, clock::now())
+    }
+
+    /// Like [`Self::attempted`], for a step that clients and failovers do not need. An error that
+    /// persists becomes a warning.
+    pub fn attempted_minor(&self, step: &'static str, error: Option<impl Display>) {
+        let error = error.map(|it| format!("{it:#}"));
+        self.minor_retries.lock().record(step, error, clock::now());
     }
 
     /// Sets the problem called `name`, or clears it with `None`.
@@ -76,7 +101,9 @@ impl LocalFindings {
     }
 
     pub fn warnings(&self) -> BTreeMap<String, Finding> {
-        without_ranks(&self.warnings)
+        let mut warnings = without_ranks(&self.warnings);
+        warnings.extend(self.minor_retries.lock().findings(clock::now()));
+        warnings
     }
 
     /// Sets the warning called `name`, or clears it with `None`.

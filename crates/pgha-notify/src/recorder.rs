@@ -13,6 +13,7 @@ use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::findings::CORRUPT_PAGES;
 use pgha_node::operations::describe;
 use pgha_node::operations::summary::{Summary, wait_for_downtime};
+use pgha_raft::ProposeError;
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
@@ -65,26 +66,24 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
         let mut pending = journal_notifications(&view.state);
         pending.extend(timers.update(&view.state, found, Instant::now()));
         for (about, text, hint) in pending {
-            record(joined, about, &text, hint).await;
+            // If this fails, the next poll finds the event again, here or on the next leader.
+            let error = record(joined, about, &text, &hint).await.err();
+            node.findings.attempted("record a notification", error);
         }
     }
 }
 
-async fn record(joined: &Joined, about: Topic, text: &str, hint: String) {
-    let notification = Notification {
+async fn record(joined: &Joined, about: Topic, text: &str, hint: &str) -> Result<(), ProposeError> {
+    let [text, hint] = [text, hint].map(|it| it.chars().take(TEXT_MAX).collect());
+    let command = Command::Notification(Notification {
         about,
         at: jiff::Timestamp::now().to_string(),
-        text: text.chars().take(TEXT_MAX).collect(),
+        text,
         hint,
-    };
-    // If this fails, the next poll finds the event again, here or on the next leader.
-    let recorded = joined
-        .raft
-        .propose(Command::Notification(notification), PROPOSE_TIMEOUT)
-        .await;
-    if let Err(error) = recorded {
-        tracing::debug!(%error, "could not record a notification");
-    }
+    });
+    // A refusal means that the notification is known already.
+    let _applied = joined.raft.propose(command, PROPOSE_TIMEOUT).await?;
+    Ok(())
 }
 
 type PendingNotification = (Topic, String, String);

@@ -146,7 +146,7 @@ async fn send_pending(node: &Node, target: &Target) -> Result<(), Unsent> {
         Ok(_) if sent => Ok(()),
         Ok(_) => Err(Unsent::Nothing),
         Err(error) => {
-            tracing::debug!(%error, "could not record the delivery; another Raft leader may send the notification again");
+            tracing::warn!(%error, "could not record the delivery; another Raft leader may send the notification again");
             Err(Unsent::Nothing)
         }
     }

@@ -27,3 +27,7 @@ pub use checked::{
 pub mod v1 {
     tonic::include_proto!("pgha.v1");
 }
+
+/// The largest message that a member or client decodes, which is also gRPC's default. Snapshots and
+/// large commands come in parts.
+pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -111,7 +111,7 @@ const SNAPSHOT_EVERY: u64 = 500;
 /// Entries retained after a snapshot, so that a briefly absent member can catch up from the log.
 const ENTRIES_KEPT: u64 = 200;
 /// Entries in one append: with the largest commands still well below gRPC's limit of 4 MiB.
-const ENTRIES_PER_APPEND: u64 = 64;
+pub(crate) const ENTRIES_PER_APPEND: u64 = 64;
 
 // Outside these bounds a healthy leader would appear unresponsive.
 const _: () = {

@@ -25,7 +25,7 @@ mod types;
 #[cfg(test)]
 mod tests;
 
-pub use core::{COMMAND_BYTES_MAX, Leader, ProposeError};
+pub use core::{Leader, ProposeError};
 pub use encoding::{Outdated, StateError};
 pub use membership::{MembershipChange, MembershipError};
 pub use network::identity::IdentityError;

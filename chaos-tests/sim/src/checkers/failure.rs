@@ -42,6 +42,14 @@ pub enum Failure {
         /// The feature level that the entry requires.
         level: Level,
     },
+    /// A command does not fit into the log (P24).
+    #[error("{member} cannot propose: {error}")]
+    TooLarge {
+        /// The Raft leader.
+        member: String,
+        /// The sizes.
+        error: pgha_core::parts::TooLarge,
+    },
     /// A member leads a quorum of a superseded generation (P9).
     #[error("{member} leads generation {generation}, which is over")]
     OldGenerationLeads {

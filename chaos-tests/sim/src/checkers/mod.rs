@@ -127,6 +127,10 @@ impl Observer for Checkers {
             Observation::WalWritten => self.primary_runs.note_wal(world),
             Observation::Published(node, changes) => self.check_changes(world, node, changes),
             Observation::Proposed(node, primary) => self.check_proposal(world, node, primary),
+            Observation::TooLarge(node, error) => {
+                let member = world.nodes[node].name.to_string();
+                self.fail(world, Failure::TooLarge { member, error });
+            }
             Observation::Committed(index, before) => self.check_commit(world, index, before),
             Observation::Renewed {
                 send,

@@ -277,8 +277,10 @@ pub struct Proposal {
     pub number: u64,
     /// In which term.
     pub term: u64,
-    /// The proposed command.
+    /// The entry to commit next.
     pub command: Command,
+    /// The further parts of a large command.
+    pub rest: std::vec::IntoIter<Command>,
     /// How often it has been tried.
     pub tries: u32,
 }

@@ -206,6 +206,7 @@ impl World {
             fork_lsn,
             fork_row_lsn: Some(data.end()),
             history: Some(format!("the history of timeline {timeline}")),
+            history_prefix: 0,
             steps: Vec::new(),
         };
         self.count("promotion done");

@@ -7,6 +7,7 @@ use pgha_core::continuity::Change;
 use pgha_core::decide::Action;
 use pgha_core::lease::Renewal;
 use pgha_core::membership::Presence;
+use pgha_core::parts::TooLarge;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Epoch, Level, Lsn, RaftId, Reason};
 
@@ -94,6 +95,8 @@ pub enum Observation<'a> {
     Published(usize, &'a [Change]),
     /// This node, as Raft leader, proposes this primary.
     Proposed(usize, &'a Primary),
+    /// This node proposes a command that Raft cannot carry.
+    TooLarge(usize, TooLarge),
     /// An entry was committed: the new length of the log, and the state before the entry.
     Committed(usize, &'a ClusterState),
     /// A holder sends a renewal.

@@ -2,6 +2,7 @@
 //! the true history. Slots are limited in number, and old ones retain WAL until they are dropped.
 
 use pgha_core::decide::{Upstream, slot_name};
+use pgha_core::lineage::HistoryEnd;
 use rand::Rng;
 
 use crate::model::World;
@@ -25,7 +26,8 @@ impl World {
         if sidecar.local.upstream.as_ref() == Some(&upstream) || sidecar.local.job.is_some() {
             return;
         }
-        if let Some((timeline, _)) = sidecar.local.history_file(&n.disk.state, &upstream, now)
+        if let Some(HistoryEnd { timeline, .. }) =
+            sidecar.local.history_file(&n.disk.state, &upstream, now)
             && let (Some(data), Some(postgres)) = (&mut n.disk.data, &mut n.postgres)
         {
             data.newest_history = data.newest_history.max(timeline);

@@ -13,13 +13,14 @@ use crate::time::SECOND;
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
 /// The feature levels of all releases, and of the next one.
-const RELEASED: [Level; 7] = [
+const RELEASED: [Level; 8] = [
     Level::V0_1,
     Level::V0_2,
     Level::V0_3,
     Level::V0_4,
     Level::V0_5,
     Level::V0_6,
+    Level::V0_7,
     NEWEST,
 ];
 

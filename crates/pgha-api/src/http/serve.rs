@@ -31,7 +31,7 @@ const CLIENTS_MAX: usize = 128;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const TLS_ONLY: &str = "this port requires TLS: use https://\n";
 /// Delay after a failed accept: without free file descriptors, the next one would fail too.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 struct Port {
@@ -47,7 +47,7 @@ impl Port {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::debug!(%error, "could not accept an HTTP connection");
+                    tracing::warn!(%error, "could not accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }

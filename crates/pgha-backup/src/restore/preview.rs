@@ -315,7 +315,7 @@ pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
             tasks::spawn(async move {
                 match recovery.remove().await {
                     Ok(()) => drop(fs::remove_file(unfinished)),
-                    Err(why) => tracing::debug!(why, "could not remove an unfinished restore"),
+                    Err(why) => tracing::warn!(why, "could not remove an unfinished restore"),
                 }
                 drop(alone);
             });

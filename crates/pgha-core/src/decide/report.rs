@@ -86,6 +86,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         slots: probe.map(|probe| probe.slots.clone()).unwrap_or_default(),
         declared: declared_slots::slot_reports(input),
         logical: declared_slots::logical_slot_kinds(input),
+        replication_clients: replication_clients(input),
         slots_made: declared_slots::created(input),
         slots_missing: declared_slots::unannounced_losses(input),
         lease_shortened: lease_ceiling::report(input),
@@ -121,7 +122,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         pools: local.pools.clone(),
         pauses_pools: local.pausing.map(|(index, _)| index),
         backup: local.backup.clone(),
-        source: standby_cluster::recent_source(input).map(|seen| seen.status.clone()),
+        source: standby_cluster::source_report(input),
         links: links::report(input),
     };
     let offer = offer::own(input, &report);
@@ -129,6 +130,19 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         links.offer = offer;
     }
     Some(report)
+}
+
+/// See [`MemberReport::replication_clients`].
+fn replication_clients(input: &Input<'_>) -> usize {
+    let probe = input.local.probe.as_ref();
+    // A major upgrade sets the limits that its own slots need.
+    let Some(probe) = probe.filter(|it| !it.in_recovery && input.state.upgrade.is_none()) else {
+        return 0;
+    };
+    let senders = probe.senders.iter();
+    let readers = senders.filter(|it| !input.state.members.contains_key(&it.standby));
+    let unread = probe.user_slots.iter().filter(|it| !it.active);
+    (readers.count() + unread.count()).max(probe.user_slots.len())
 }
 
 fn evidence(input: &Input<'_>) -> OperationEvidence {
@@ -221,14 +235,15 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
     add("leased", input.local.lease.held_since);
     add("promoted", promoted.map(|(_, at)| *at));
     add("routed", input.local.gate_opened_at.filter(|_| is_open));
+    // Older members would take the end of the history file for all of it.
+    let history = promoted.filter(|_| input.state.level >= crate::Level::V0_7);
     Some(Opened {
         epoch: record.epoch,
         timeline: record.timeline,
         fork_lsn: promoted.and_then(|(o, _)| o.fork_lsn),
         fork_row_lsn: promoted.and_then(|(o, _)| o.fork_row_lsn),
-        history: promoted
-            .filter(|_| input.state.level >= crate::Level::V0_6)
-            .and_then(|(o, _)| o.history.clone()),
+        history: history.and_then(|(o, _)| o.history.clone()),
+        history_prefix: history.map_or(0, |(o, _)| o.history_prefix),
         steps,
     })
 }

@@ -18,7 +18,7 @@ use super::{
 use crate::lineage::Verdict;
 use crate::operation::Maintenance;
 use crate::report::{MemberReport, MemberState, Role};
-use crate::{MemberName, Reason, Source};
+use crate::{Level, MemberName, Reason, Source, SourceStatus};
 
 /// A source that has not answered for this long is unreachable, and no member starts any work with
 /// it.
@@ -72,6 +72,17 @@ fn is_retired(input: &Input<'_>, data: &DataCluster) -> bool {
 pub(super) fn recent_source<'a>(input: &'a Input<'_>) -> Option<&'a ObservedSource> {
     let observed = input.local.source.as_ref()?;
     (input.now < observed.at + SOURCE_TIMEOUT).then_some(observed)
+}
+
+/// The source's status for this member's report. Reports are frequent, so they repeat its history
+/// only until the cluster has adopted it.
+pub(super) fn source_report(input: &Input<'_>) -> Option<SourceStatus> {
+    let SourceStatus { history, end } = &recent_source(input)?.status;
+    let history = match input.state.level >= Level::V0_7 && input.state.has_history_of(history) {
+        true => history.abridged(),
+        false => history.clone(),
+    };
+    Some(SourceStatus { history, end: *end })
 }
 
 /// The source's recent answer, if the cluster has adopted its timeline history.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::Lineage;
+use super::{Lineage, end_on};
 use crate::{ForkId, Lsn, TimelineId};
 
 /// What a data directory holds, as PostgreSQL shows it once it has replayed all its WAL.
@@ -64,10 +64,7 @@ impl Lineage {
                 why: format!("timeline {target} was never assigned"),
             };
         };
-        if let Some((_, end)) = path
-            .iter()
-            .find(|(timeline, _)| *timeline == position.timeline)
-        {
+        if let Some(end) = end_on(&path, position.timeline) {
             return match end {
                 Some(end) if position.end > *end => Verdict::Diverged { at: *end },
                 Some(_) | None => Verdict::OnHistory,
@@ -161,7 +158,7 @@ impl Lineage {
         let paths = self.path_to(timeline).zip(self.path_to(position.timeline));
         let parted = paths.and_then(|(path, own)| {
             own.iter().rev().find_map(|(candidate, left)| {
-                let (_, ours) = path.iter().find(|(t, _)| t == candidate)?;
+                let ours = end_on(&path, *candidate)?;
                 Some(left.iter().chain(ours).copied().min())
             })
         });
@@ -178,7 +175,7 @@ impl Lineage {
         own.iter()
             .rev()
             .find_map(|(candidate, left)| {
-                let (_, ours) = path.iter().find(|(t, _)| t == candidate)?;
+                let ours = end_on(path, *candidate)?;
                 Some(match (left, ours) {
                     (Some(left), Some(ours)) => *left.min(ours),
                     (Some(one), None) | (None, Some(one)) => *one,

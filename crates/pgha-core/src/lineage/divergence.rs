@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Lineage, Position, Verdict};
+use super::{Lineage, Position, Verdict, end_on};
 use crate::{Lsn, TimelineId};
 
 /// A stretch of WAL on one timeline.
@@ -38,10 +38,8 @@ impl Lineage {
                     None => timeline != position.timeline || fork.fork_id.as_str().is_empty(),
                 }
             });
-            let shared = path
-                .iter()
-                .find(|(it, _)| *it == timeline && is_same && ranges.is_empty());
-            let from = shared.map_or(began, |(_, end)| end.unwrap_or(to));
+            let shared = end_on(&path, timeline).filter(|_| is_same && ranges.is_empty());
+            let from = shared.map_or(began, |end| end.unwrap_or(to));
             if from < to {
                 ranges.push(WalRange { timeline, from, to });
             }

@@ -21,6 +21,21 @@ use crate::{Epoch, ForkId, Lsn, MemberName, TimelineId};
 pub use check::{Position, Verdict};
 pub use divergence::WalRange;
 
+/// The most timelines that a cluster is supported with. Each leaves a replication origin, of which
+/// PostgreSQL allows 65,534, and a history file that lists all earlier ones.
+pub const TIMELINES_MAX: usize = 10_000;
+
+/// What a timeline's history file adds to that of its parent, the timeline before it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryEnd {
+    /// The timeline.
+    pub timeline: TimelineId,
+    /// The CRC-32 of the parent's file.
+    pub prefix: u32,
+    /// The added text.
+    pub text: String,
+}
+
 /// One assigned timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fork {
@@ -128,7 +143,7 @@ impl Lineage {
         };
         let path = self.path_to(target)?;
         let own = self.path_to(position.timeline)?;
-        let on_path = |timeline: &TimelineId| path.iter().any(|(t, _)| t == timeline);
+        let on_path = |timeline: &TimelineId| end_on(&path, *timeline).is_some();
         let common = own.iter().rev().map(|(t, _)| *t).find(on_path)?;
         // An operator may have returned to a history that was abandoned before this timeline began.
         // The epoch that forked then did not lose this WAL.
@@ -174,4 +189,10 @@ impl Lineage {
         let mut proven = earlier.filter(|(timeline, id)| committed(*timeline) == Some(*id));
         proven.next().map_or(self.root, |(timeline, _)| *timeline)
     }
+}
+
+/// Where `timeline` ends on a path from [`Lineage::path_to`], if it is on that path.
+fn end_on(path: &[(TimelineId, Option<Lsn>)], timeline: TimelineId) -> Option<&Option<Lsn>> {
+    let index = path.binary_search_by_key(&timeline, |(it, _)| *it).ok()?;
+    Some(&path[index].1)
 }

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{KEYS, Key, SLOT_PREFIX, SettingError, Settings, released};
 use crate::Level;
 
+/// The limit on all keys and values together. Several messages carry all settings.
+pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
+
 /// A change of settings as stored in the log. Members apply it unchecked, because validation rules
 /// that differ between versions must not affect the state.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -81,7 +84,28 @@ impl Settings {
         unset.iter().try_for_each(|key| changed.unset(key))?;
         set.iter()
             .try_for_each(|(key, value)| changed.set(key, value))?;
+        changed.check_size(self)?;
         Ok(changed)
+    }
+
+    /// Refuses settings that have grown beyond the limit since `before`. The error names the longest.
+    pub fn check_size(&self, before: &Self) -> Result<(), SettingError> {
+        let length = |(key, value): &(String, String)| key.len() + value.len();
+        let size = |of: &Self| of.values().into_iter().map(|it| length(&it)).sum();
+        let bytes: usize = size(self);
+        if bytes <= SETTINGS_BYTES_MAX.max(size(before)) {
+            return Ok(());
+        }
+        let longest = self.values().into_iter().max_by_key(length);
+        let (key, value) = longest.unwrap_or_default();
+        Err(SettingError {
+            key,
+            value: format!("({} bytes)", value.len()),
+            accepted: format!(
+                "all keys and values together would have {bytes} bytes, and the limit is \
+                 {SETTINGS_BYTES_MAX}; shorten or unset some"
+            ),
+        })
     }
 
     /// The change that turns these settings into `changed`.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lease::{LEASE_MS_MAX, LeaseTiming};
 
-pub use change::{SettingsChange, ValueChange};
+pub use change::{SETTINGS_BYTES_MAX, SettingsChange, ValueChange};
 pub use hba_lines::{HBA_PREFIX, IDENT_PREFIX};
 pub use keys::{PARAMETER_PREFIX, SettingError, split_pair};
 pub use kind::{display_value, format_size, parse_size};

@@ -2,6 +2,9 @@
 
 use super::{Settings, SyncMode};
 
+/// PostgreSQL itself has about 400.
+const PARAMETERS_MAX: usize = 5000;
+
 const LEAVE_OUT: &str = "do not set it";
 const LISTEN: &str = "set postgres.listen in the member's configuration instead";
 const EACH_BY_NAME: &str = "set each parameter individually instead";
@@ -143,6 +146,12 @@ impl Settings {
             return Err(
                 "the value must not contain line breaks or other control characters".to_owned(),
             );
+        }
+        let parameters = &self.postgres_parameters;
+        if !parameters.contains_key(&name) && parameters.len() >= PARAMETERS_MAX {
+            return Err(format!(
+                "a cluster can have at most {PARAMETERS_MAX} parameters"
+            ));
         }
         self.postgres_parameters.insert(name, value.to_owned());
         Ok(())

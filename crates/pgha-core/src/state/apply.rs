@@ -85,6 +85,13 @@ impl ClusterState {
             }
             Command::Notification(notification) => self.add_notification(index, notification),
             Command::Notified { target, upto } => self.mark_notified(target, *upto),
+            Command::RaiseReplicationLimit(limit) => self.raise_replication_limit(*limit),
+            Command::Part(part) => {
+                let whole = self.partial_command.add(part)?;
+                // A cluster whose first command comes in parts begins at their level.
+                self.level = self.level.max(command.level());
+                whole.map_or(Ok(()), |whole| self.apply(index, &whole))
+            }
         }
     }
 

@@ -11,6 +11,7 @@ mod primary_change;
 mod records;
 mod recover;
 mod refusal;
+mod replication_limit;
 mod sites;
 mod standby_cluster;
 mod synchronous;
@@ -24,14 +25,17 @@ use crate::discarded::DiscardedWal;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::major_upgrade::{LostRollback, Upgrade};
+use crate::membership::MEMBERS_MAX;
 use crate::notification::Notifications;
 use crate::operation::{Event, Operations, Removed, Scheduled, SlotMade};
+use crate::parts::PartialCommand;
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
     Source, StartKind, SystemIdentifier, TimelineId,
 };
 
 pub use refusal::{Applied, Refusal};
+pub use replication_limit::REPLICATION_LIMIT_MIN;
 pub use synchronous::Synchronous;
 
 #[cfg(test)]
@@ -68,6 +72,9 @@ pub struct ClusterState {
     /// See [`crate::command::Opened::history`], of the primary that opened last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_file: Option<String>,
+    /// See [`crate::command::Opened::history_prefix`].
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub history_prefix: u32,
     /// The first timeline that is free in the backup repository, if that was found to be ahead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline_min: Option<TimelineId>,
@@ -146,6 +153,12 @@ pub struct ClusterState {
     /// Notifications for operators.
     #[serde(rename = "notices", skip_serializing_if = "Notifications::is_unused")]
     pub notifications: Notifications,
+    /// The highest [`Self::replication_limit`] that the cluster has needed.
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub replication_limit_peak: u32,
+    /// A large command whose last part is not committed yet.
+    #[serde(skip_serializing_if = "PartialCommand::is_empty")]
+    pub partial_command: PartialCommand,
 }
 
 /// The phase of the newest epoch.
@@ -328,6 +341,17 @@ impl ClusterState {
         members
             .map(|(name, member)| (name.clone(), member.raft_id))
             .collect()
+    }
+
+    /// Fails if the cluster has no room for `name`.
+    pub fn check_room_for(&self, name: &MemberName) -> Result<(), String> {
+        if self.admitted.contains(name) || self.members.len() + self.admitted.len() < MEMBERS_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "cannot add {name}: a cluster can have at most {MEMBERS_MAX} members; remove one with \
+             `pgha-ctl member remove`"
+        ))
     }
 
     /// The members with a PostgreSQL.

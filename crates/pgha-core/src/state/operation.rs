@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
 use crate::operation::{Change, Event, Operation, Removed};
-use crate::{MemberName, OperationId, RaftId, Tags, TimelineId};
+use crate::{Level, MemberName, OperationId, RaftId, Tags, TimelineId};
 
 /// How many recent operations are kept, and separately how many changes of settings.
 const EVENTS_MAX: usize = 100;
@@ -52,12 +52,17 @@ impl ClusterState {
     /// Keeps the newest operations. Changes of settings are counted separately, so that a busy week
     /// does not push out the history of a setting.
     fn prune_events(&mut self) {
-        let (mut operations, mut settings, mut bytes) = (0, 0, 0);
+        let (mut operations, mut slots, mut settings, mut bytes) = (0, 0, 0, 0);
+        let level = self.level;
         let is_new = |event: &Event| match &event.operation.change {
             Change::Settings(change) => {
                 settings += 1;
                 bytes += change.summary_bytes();
                 settings == 1 || (settings <= EVENTS_MAX && bytes <= SUMMARY_BYTES_MAX)
+            }
+            Change::SlotMade(_) if level >= Level::V0_7 => {
+                slots += 1;
+                slots <= EVENTS_MAX
             }
             _ => {
                 operations += 1;

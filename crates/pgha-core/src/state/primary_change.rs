@@ -264,6 +264,7 @@ impl ClusterState {
         });
         self.lineage.head = opened.timeline;
         self.history_file = opened.history.clone().filter(|_| self.level >= Level::V0_6);
+        self.history_prefix = opened.history_prefix;
         if let Some(fork) = self.lineage.forks.get_mut(&opened.timeline)
             && fork.epoch == opened.epoch
         {

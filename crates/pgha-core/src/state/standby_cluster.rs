@@ -147,13 +147,15 @@ impl ClusterState {
     /// Whether the cluster has already adopted this history of its source.
     pub fn has_history_of(&self, history: &SourceHistory) -> bool {
         self.system_identifier == Some(history.system_identifier)
-            && history.lineage(&self.lineage) == self.lineage
+            && history.is_same_as(&self.lineage)
     }
 
     /// The command that adopts the source's history, if the cluster's differs.
     pub(crate) fn adopt_history_command(&self, history: &SourceHistory) -> Option<Command> {
         let index = self.source.as_ref()?.index;
-        let history = history.clone();
-        (!self.has_history_of(&history)).then_some(Command::Source { index, history })
+        (!history.is_abridged() && !self.has_history_of(history)).then(|| Command::Source {
+            index,
+            history: history.clone(),
+        })
     }
 }

@@ -43,6 +43,8 @@ fn counts_once(command: &Command) -> bool {
         | Command::Notified { .. }
         | Command::SlotMissing { .. }
         | Command::LowerLeaseCeiling { .. }
+        | Command::RaiseReplicationLimit(_)
+        | Command::Part(_)
         | Command::Track(_)
         | Command::Operation(_) => false,
     }

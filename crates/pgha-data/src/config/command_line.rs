@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use pgha_core::state::REPLICATION_LIMIT_MIN;
+
 use super::auto_conf;
 use super::conf::parse_integer;
-use super::parameters::{IDLE_SLOT_TIMEOUT, UserParameters, WAL_SENDERS_MIN};
+use super::parameters::{IDLE_SLOT_TIMEOUT, UserParameters};
 use super::quote::{QuoteError, reject_control_chars};
 use crate::control::StandbyMinimums;
 use crate::files::FileError;
@@ -103,7 +105,7 @@ pub fn postgres_command(
 fn settings(layout: &Layout, options: &StartOptions) -> Vec<(&'static str, String)> {
     let user =
         |name: &str, default: &str| options.parameters.get(name).unwrap_or(default).to_owned();
-    let senders = WAL_SENDERS_MIN.to_string();
+    let senders = REPLICATION_LIMIT_MIN.to_string();
     let mut settings = vec![
         ("listen_addresses", options.listen_addresses.clone()),
         ("port", options.port.to_string()),
@@ -150,7 +152,7 @@ fn raise_to_minimums(
     parameters: &UserParameters,
 ) {
     // The values that PostgreSQL is built with.
-    let defaults = [100, 8, WAL_SENDERS_MIN, 0, 64];
+    let defaults = [100, 8, REPLICATION_LIMIT_MIN, 0, 64];
     for ((name, minimum), default) in minimums.limits().into_iter().zip(defaults) {
         let given = parameters.get(name).and_then(parse_integer);
         // A setting on the command line overrides `postgresql.auto.conf`.

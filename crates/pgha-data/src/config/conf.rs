@@ -101,7 +101,7 @@ pub fn parse_entry(line: &str) -> Option<(String, String)> {
 }
 
 /// Reads a number without a unit; `None` if PostgreSQL would refuse it.
-pub(super) fn parse_integer(text: &str) -> Option<u32> {
+pub fn parse_integer(text: &str) -> Option<u32> {
     let text = text.trim();
     let digits = text.strip_prefix('+').unwrap_or(text);
     let hexadecimal = ["0x", "0X"]

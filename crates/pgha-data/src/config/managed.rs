@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::decide::slot_name;
 use pgha_core::settings::parse_pg_bool;
+use pgha_core::state::REPLICATION_LIMIT_MIN;
 use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{MemberName, TimelineId};
 
 use super::conninfo::{Conninfo, replication_options};
 use super::include::{INCLUDE_FILE, ensure_include_last};
-use super::parameters::{UserParameters, WAL_SENDERS_MIN, is_owned};
+use super::parameters::{UserParameters, is_owned};
 use super::quote::{QuoteError, quote_setting};
 use crate::Version;
 use crate::files::{At as _, FileError, write_atomically};
@@ -327,7 +328,9 @@ pub fn setting_ownership(name: &str) -> SettingOwnership {
     match own {
         Some((_, value)) => SettingOwnership::Tuned((*value).to_owned()),
         None if name == "wal_level" => SettingOwnership::Tuned("replica".to_owned()),
-        None if limits.contains(&name) => SettingOwnership::Tuned(WAL_SENDERS_MIN.to_string()),
+        None if limits.contains(&name) => {
+            SettingOwnership::Tuned(REPLICATION_LIMIT_MIN.to_string())
+        }
         None if name == "cluster_name" || is_owned(name) => SettingOwnership::Owned,
         None => SettingOwnership::Unmanaged,
     }

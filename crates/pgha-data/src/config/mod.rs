@@ -29,6 +29,7 @@ pub use command_line::{
     PostgresCommand, StartError, StartOptions, changed_argument, check_no_unfinished_job,
     is_started_by_pgha, postgres_command,
 };
+pub use conf::parse_integer;
 pub use conninfo::{Conninfo, NO_LIBRARIES, replication_options, write_passfile};
 pub use hba::{HbaOptions, write_authentication};
 pub use hba_lint::{HbaError, check_shared_hba, check_shared_ident, lint_hba};

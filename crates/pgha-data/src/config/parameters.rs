@@ -10,15 +10,12 @@ use std::collections::BTreeMap;
 
 use pgha_core::Settings;
 use pgha_core::settings::{ParameterNameError, parameter_name};
+use pgha_core::state::REPLICATION_LIMIT_MIN;
 
 use super::conf::parse_integer;
 use super::quote::{QuoteError, quote_setting};
 
 pub use member::is_shared;
-
-/// The fewest WAL senders and slots: enough for the members, for clones of them (two each) and for
-/// others.
-pub(crate) const WAL_SENDERS_MIN: u32 = 10;
 
 /// PostgreSQL 18 and later: the time after which an idle slot is invalidated.
 pub(super) const IDLE_SLOT_TIMEOUT: &str = "idle_replication_slot_timeout";
@@ -249,8 +246,10 @@ fn check(name: &str, value: &str, trust: ParameterTrust) -> Result<String, Param
         "wal_level" if !["replica", "logical"].contains(&value.to_ascii_lowercase().as_str()) => {
             "replica or logical: lower levels do not support replication".to_owned()
         }
-        "max_wal_senders" | "max_replication_slots" if !is_at_least(value, WAL_SENDERS_MIN) => {
-            format!("at least {WAL_SENDERS_MIN}")
+        "max_wal_senders" | "max_replication_slots"
+            if !is_at_least(value, REPLICATION_LIMIT_MIN) =>
+        {
+            format!("at least {REPLICATION_LIMIT_MIN}")
         }
         _ => return Ok(name),
     };

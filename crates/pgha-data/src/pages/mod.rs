@@ -5,6 +5,7 @@ mod checksum;
 mod replayed;
 mod required;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -75,8 +76,8 @@ impl RelationFile {
     }
 }
 
-/// Lists the replicated relation files of PostgreSQL `major` with their sizes, sorted by path.
-pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, u64)>, FileError> {
+/// The directories with relation files of PostgreSQL `major`.
+fn relation_directories(data_dir: &Path, major: u32) -> Result<Vec<String>, FileError> {
     let mut parents = vec!["base".to_owned()];
     for space in entries(data_dir, "pg_tblspc")? {
         let own = |path: &String| path.contains(&format!("/PG_{major}_"));
@@ -86,8 +87,27 @@ pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, 
     for parent in parents {
         directories.extend(entries(data_dir, &parent)?);
     }
+    Ok(directories)
+}
+
+/// The OIDs of the databases that have an init fork, which is cheaper to find than a login to each.
+pub fn databases_with_unlogged_relations(
+    data_dir: &Path,
+    major: u32,
+) -> Result<BTreeSet<u32>, FileError> {
+    let mut databases = BTreeSet::new();
+    for directory in relation_directories(data_dir, major)? {
+        let paths = entries(data_dir, &directory)?;
+        let init_fork = |path: &String| RelationFile::parse(path.strip_suffix("_init")?);
+        databases.extend(paths.iter().find_map(init_fork).map(|it| it.database));
+    }
+    Ok(databases)
+}
+
+/// Lists the replicated relation files of PostgreSQL `major` with their sizes, sorted by path.
+pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, u64)>, FileError> {
     let mut files = Vec::new();
-    for directory in directories {
+    for directory in relation_directories(data_dir, major)? {
         let paths = entries(data_dir, &directory)?;
         for file in paths.iter().filter_map(|path| RelationFile::parse(path)) {
             // An unlogged table exists only on the primary, and a handover would empty it.

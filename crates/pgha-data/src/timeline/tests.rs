@@ -114,6 +114,37 @@ fn promotion_must_branch_from_expected_parent() {
 }
 
 #[test]
+fn comments_cost_no_ancestor() {
+    let dir = data_dir();
+    let text = "# a\n# b\n1\t0/10\tx\n\n2\t0/20\tx\n  # c\n3\t0/30\tx\n# d\n";
+    write(dir.path(), 4, text);
+    correct_history(dir.path(), TimelineId(4)).unwrap();
+    let corrected = read_history(dir.path(), TimelineId(4)).unwrap();
+    assert_eq!(corrected, parse_history(TimelineId(4), text).unwrap());
+}
+
+#[test]
+fn a_standby_completes_only_the_history_file_that_the_primary_has() {
+    let (second, third) = ("1\t0/10\tx\n", "1\t0/10\tx\n\n2\t0/20\tx\n");
+    let primary = data_dir();
+    write(primary.path(), 2, second);
+    write(primary.path(), 3, third);
+    let end = history_end(primary.path(), TimelineId(3)).unwrap().unwrap();
+    assert_eq!(end.text, "\n2\t0/20\tx\n");
+    for (own, installed) in [(second, Some(third)), ("1\t0/10\ty\n", None), ("", None)] {
+        let standby = data_dir();
+        fs::create_dir(standby.path().join("pg_wal/archive_status")).unwrap();
+        write(standby.path(), 2, own);
+        install_history(standby.path(), &end, false).unwrap();
+        let found = history_text(standby.path(), TimelineId(3)).ok();
+        assert_eq!(found.as_deref(), installed);
+    }
+    // Without the parent's file, the end would grow with the history.
+    write(primary.path(), 2, "");
+    assert_eq!(history_end(primary.path(), TimelineId(3)).unwrap(), None);
+}
+
+#[test]
 fn history_drops_timelines_that_replay_never_reached() {
     let dir = data_dir();
     let fourth = |text: &str| {

@@ -84,7 +84,6 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
             // A stop of PostgreSQL or a dropped database explains a single failure.
             Err(_) if !has_failed => RETRY_DELAY_MIN,
             Err(error) => {
-                tracing::debug!(%error, "could not check collations");
                 server.set_collations_unchecked(error);
                 monitor.node.wake.wake();
                 retry_delay.min(CHECK_INTERVAL_MIN)

@@ -12,11 +12,12 @@ use pgha_runtime::tick;
 use tokio::time::Instant;
 
 use super::{NAMED_MAX, warning_about};
+use crate::rotation::Rotation;
 use crate::{HealthMonitor, sql};
 
 const NAME: &str = "commit status";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// A full scan connects to every database, so the time between scans doubles up to this.
+/// A scan connects to several databases, so the time between scans doubles up to this.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn watch(
@@ -24,7 +25,7 @@ pub(super) async fn watch(
     session: &Session,
 ) -> Result<Infallible, SessionError> {
     let (mut interval, mut next_scan) = (POLL_INTERVAL, Instant::now());
-    let mut suspects = Vec::new();
+    let (mut rotation, mut suspects) = (Rotation::default(), Vec::new());
     loop {
         tick::next(POLL_INTERVAL).await;
         if !is_synchronous_primary(monitor) {
@@ -36,13 +37,17 @@ pub(super) async fn watch(
         if !is_scan && suspects.is_empty() {
             continue;
         }
-        let mut databases = session.databases().await?;
-        databases.retain(|database| is_scan || suspects.contains(&database.name));
+        let mut databases = sql::database_names(session).await?;
+        let due = match is_scan {
+            true => rotation.next(&databases),
+            false => Vec::new(),
+        };
+        databases.retain(|name| due.contains(name) || suspects.contains(name));
         suspects.clear();
         let mut listed = Vec::new();
-        for name in databases.into_iter().map(|database| database.name) {
+        for name in databases {
             // Between scans, only as many suspects are checked again as the warning names.
-            let is_outdated = match is_scan || listed.len() < NAMED_MAX {
+            let is_outdated = match due.contains(&name) || listed.len() < NAMED_MAX {
                 true => {
                     sql::durability::has_outdated_commit_status(session, &name, STATEMENT_TIMEOUT)
                         .await

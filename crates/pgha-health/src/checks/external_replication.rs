@@ -77,11 +77,10 @@ async fn make_subscriptions_synchronous(
     let is_off = |it: &&Subscription| parse_pg_bool(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
-        match sql::durability::make_synchronous(session, subscription, STATEMENT_TIMEOUT).await {
-            Ok(()) => changed.push(describe(subscription)),
-            // The subscription shows up in a warning.
-            Err(error) => tracing::debug!(%error, "could not alter a subscription"),
-        }
+        let made = sql::durability::make_synchronous(session, subscription, STATEMENT_TIMEOUT);
+        let error = made.await.err();
+        changed.extend(error.is_none().then(|| describe(subscription)));
+        (monitor.node.findings).attempted_minor("make a subscription synchronous", error);
     }
     let event = warning_about(
         changed.into_iter(),

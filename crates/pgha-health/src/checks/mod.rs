@@ -7,6 +7,7 @@ mod commit_status;
 mod external_replication;
 mod locks;
 mod replay;
+mod replication_limits;
 mod scrub;
 mod unarchived;
 mod wraparound;
@@ -55,13 +56,16 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = replay::watch(monitor, session) => failed,
         never = unarchived::watch(monitor) => Ok(never),
     };
-    tracing::debug!(%error, "could not monitor sessions");
+    // The member's state explains a closed session.
+    let unexplained = Some(&error).filter(|_| !session.is_closed());
+    (monitor.node.findings).attempted_minor("run the health checks", unexplained);
     if error.is_corruption() {
         // PostgreSQL's own counter may be unreadable now.
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);
     }
     locks::LockQueues::default().report(monitor);
     wraparound::report(monitor, &[], None);
+    replication_limits::report(monitor, None);
     external_replication::clear(monitor);
     commit_status::clear(monitor);
     archiver::clear(monitor);
@@ -84,6 +88,7 @@ async fn poll_sessions(
         if *checks.collations.borrow() != snapshot.collations {
             checks.collations.send_replace(snapshot.collations.clone());
         }
+        replication_limits::report(monitor, Some(&snapshot));
         let settings = settings(monitor);
         if Instant::now() >= vacuum_due {
             wraparound::check(monitor, session, &snapshot, &settings).await?;

@@ -14,12 +14,13 @@ use tokio::time::Instant;
 use tokio_postgres::types::{FromSql, Type};
 
 use super::warning_about;
-use crate::HealthMonitor;
+use crate::{HealthMonitor, sql};
 
 const NAME: &str = "transaction replay";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A scan reads the functions of every database, so the time between scans doubles up to this.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(300);
+const PAUSE_PER_DATABASE: Duration = Duration::from_secs(2);
 
 pub(super) async fn watch(
     monitor: &HealthMonitor,
@@ -37,14 +38,15 @@ pub(super) async fn watch(
         if Instant::now() < next_scan {
             continue;
         }
-        let mut objects = Vec::new();
-        for name in session.databases().await?.into_iter().map(|it| it.name) {
+        let (mut objects, databases) = (Vec::new(), sql::database_names(session).await?);
+        let least = PAUSE_PER_DATABASE * u32::try_from(databases.len()).unwrap_or_default();
+        for name in databases {
             match with_timeout(STATEMENT_TIMEOUT, blockers(session, &name)).await {
                 Ok(found) => objects.extend(found.iter().map(|it| format!("{it} in {name}"))),
                 Err(error) => objects.push(format!("possibly objects in {name} ({error})")),
             }
         }
-        next_scan = Instant::now() + interval;
+        next_scan = Instant::now() + interval.max(least);
         interval = (interval * 2).min(SCAN_INTERVAL_MAX);
         let warning = warning_about(
             objects.into_iter(),

@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use pgha_core::Severity;
 use pgha_core::journal::JournalEntry;
+use pgha_core::lineage::TIMELINES_MAX;
 use pgha_core::report::{Finding, MemberReport, MemberState, Role};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, MemberName, Reason};
@@ -50,6 +51,15 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         Some("the cluster can tolerate the loss of one voter"),
         few,
     );
+    let timelines = state.lineage.forks.len();
+    let too_many = (timelines > TIMELINES_MAX / 10 * 9).then(|| {
+        let text =
+            format!("the cluster has had {timelines} timelines, and pgha supports {TIMELINES_MAX}");
+        let advice =
+            "a major upgrade, or a dump and restore into a new cluster, begins again at timeline 1";
+        (CheckStatus::Warning, text, advice)
+    });
+    findings.check("timelines", None, too_many);
     // A standby cluster has no primary, which is normal.
     let has_primary = state.source.is_some() || latest.primary(&view).is_some();
     let advice = "run `pgha-ctl status` to see why";

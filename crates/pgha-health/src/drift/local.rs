@@ -1,13 +1,14 @@
 //! Keeps this member's profile current.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::Lsn;
 use pgha_core::report::Finding;
 use pgha_core::text::single_line;
+use pgha_data::pages::databases_with_unlogged_relations;
 use pgha_node::context::Event;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
@@ -18,25 +19,25 @@ use tokio::time::Instant;
 
 use super::profile::{self, ServerInfo};
 use crate::checks::join_truncated;
-use crate::sql::inventory::Inventory;
+use crate::sql::inventory::Catalogs;
 use crate::{HealthMonitor, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between catalog scans as a multiple of the last scan's duration, clamped to
-/// `SCAN_INTERVAL_MIN` and `SCAN_INTERVAL_MAX`.
+/// The interval between catalog scans as a multiple of the last scan's duration, but at least
+/// `PAUSE_PER_DATABASE` for each database in it.
 const SCAN_INTERVAL_FACTOR: u32 = 50;
-const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const PAUSE_PER_DATABASE: Duration = Duration::from_secs(5);
 /// Rescan at this interval even without new WAL, because configuration files name libraries too.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// A restart or a dropped database explains fewer failures in a row.
 const FAILURES_MIN: u32 = 3;
 const TABLES_SHOWN: usize = 10;
 
-/// When the catalogs were last read.
+/// The catalogs, with the start of the last scan and the pause after it.
+#[derive(Default)]
 struct CatalogScan {
-    at: Instant,
-    pause: Duration,
-    position: Option<Lsn>,
+    catalogs: Catalogs,
+    last: Option<(Instant, Duration)>,
 }
 
 /// Polls until the process exits. While PostgreSQL is down, its last results stay in effect.
@@ -44,14 +45,14 @@ pub(super) async fn watch(
     monitor: Arc<HealthMonitor>,
     session: watch::Receiver<Option<Arc<Session>>>,
 ) {
-    let (mut server, mut last, mut failures) = (ServerInfo::default(), None, 0);
+    let (mut server, mut scan, mut failures) = (ServerInfo::default(), CatalogScan::default(), 0);
     loop {
         let session = session
             .borrow()
             .clone()
             .filter(|_| monitor.node.is_serving());
         if let Some(session) = session {
-            let error = refresh(&monitor, &session, &mut server, &mut last)
+            let error = refresh(&monitor, &session, &mut server, &mut scan)
                 .await
                 .err();
             failures = error.as_ref().map_or(0, |_| failures + 1);
@@ -70,7 +71,7 @@ pub(super) async fn watch(
         monitor
             .checks
             .unlogged
-            .send_replace(unlogged(&server.inventory));
+            .send_replace(unlogged(&server.inventory.unlogged));
         tick::next(POLL_INTERVAL).await;
     }
 }
@@ -79,7 +80,7 @@ async fn refresh(
     monitor: &HealthMonitor,
     session: &Session,
     server: &mut ServerInfo,
-    last: &mut Option<CatalogScan>,
+    scan: &mut CatalogScan,
 ) -> anyhow::Result<()> {
     server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_TIMEOUT).await?;
     server.version = Some(session.version());
@@ -88,13 +89,9 @@ async fn refresh(
         .joined()
         .context("this member has not joined a cluster")?;
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
-    let is_due = last.as_ref().is_none_or(|last| {
-        let pause = if last.position == position {
-            SCAN_INTERVAL_MAX
-        } else {
-            last.pause
-        };
-        last.at.elapsed() >= pause
+    let is_due = scan.last.is_none_or(|(at, pause)| {
+        at.elapsed() >= SCAN_INTERVAL_MAX
+            || at.elapsed() >= pause && !scan.catalogs.are_current(position)
     });
     if !is_due {
         return Ok(());
@@ -108,27 +105,39 @@ async fn refresh(
         .and_then(|name| reports.report(&name));
     let slots = primary.iter().flat_map(|report| report.logical.values());
     let plugins: Vec<_> = slots.map(|(_, plugin)| plugin.clone()).collect();
-    let began = Instant::now();
-    server.inventory = sql::inventory::inventory(session, &plugins, STATEMENT_TIMEOUT).await?;
-    *last = Some(CatalogScan {
-        at: began,
-        pause: (began.elapsed() * SCAN_INTERVAL_FACTOR).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX),
-        position,
-    });
+    let (began, catalogs) = (Instant::now(), &mut scan.catalogs);
+    // After a failure, the next poll tries again.
+    scan.last = None;
+    let visits = catalogs
+        .refresh(session, position, STATEMENT_TIMEOUT)
+        .await?;
+    server.inventory =
+        sql::inventory::inventory(session, catalogs, &plugins, STATEMENT_TIMEOUT).await?;
+    let least = PAUSE_PER_DATABASE * u32::try_from(visits)?;
+    scan.last = Some((began, least.max(began.elapsed() * SCAN_INTERVAL_FACTOR)));
     Ok(())
 }
 
-/// This member's profile and unlogged tables. `read` reads the catalogs first.
+/// This member's profile and unlogged tables.
 pub(crate) async fn profile_reply(
     monitor: &HealthMonitor,
-    read: bool,
+    request: &v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
+    let read = request.read_profile();
     let (profile, unlogged) = match monitor.node.server.as_ref().filter(|_| read) {
+        Some(local) if request.only_unlogged => {
+            let session = Session::connect(&local.session_options(), STATEMENT_TIMEOUT).await?;
+            let (data_dir, major) = (local.layout.data_dir.clone(), session.version().major);
+            let list = move || databases_with_unlogged_relations(&data_dir, major);
+            let databases = tokio::task::spawn_blocking(list).await??;
+            let names = sql::inventory::unlogged_in(&session, databases, STATEMENT_TIMEOUT).await?;
+            (monitor.checks.profile.borrow().clone(), unlogged(&names))
+        }
         Some(local) => {
             let session = Session::connect(&local.session_options(), STATEMENT_TIMEOUT).await?;
             let mut server = ServerInfo::default();
-            refresh(monitor, &session, &mut server, &mut None).await?;
-            let unlogged = unlogged(&server.inventory);
+            refresh(monitor, &session, &mut server, &mut CatalogScan::default()).await?;
+            let unlogged = unlogged(&server.inventory.unlogged);
             (profile::read(monitor, server).await?, unlogged)
         }
         None => (
@@ -143,8 +152,8 @@ pub(crate) async fn profile_reply(
     })
 }
 
-fn unlogged(inventory: &Inventory) -> Option<String> {
-    let names = inventory.unlogged.iter().map(|name| single_line(name));
+fn unlogged(names: &BTreeSet<String>) -> Option<String> {
+    let names = names.iter().map(|name| single_line(name));
     let names = join_truncated(names, TABLES_SHOWN, ", ");
     (!names.is_empty())
         .then(|| format!("a failover or switchover empties these unlogged tables: {names}"))

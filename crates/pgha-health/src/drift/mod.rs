@@ -52,7 +52,7 @@ pub async fn profile_of(
     read: bool,
 ) -> anyhow::Result<Profile> {
     Ok(serde_json::from_str(
-        &request_profile(monitor, name, read).await?.profile,
+        &request_profile(monitor, name, read, false).await?.profile,
     )?)
 }
 
@@ -68,7 +68,9 @@ pub async fn unlogged_tables(
         .context("this member has not joined a cluster")?;
     let view = joined.raft.state().borrow().clone();
     match joined.latest_reports().primary(&view) {
-        Some(primary) => Ok(request_profile(monitor, &primary, read).await?.unlogged),
+        Some(primary) => Ok(request_profile(monitor, &primary, read, true)
+            .await?
+            .unlogged),
         None => Ok(None),
     }
 }
@@ -77,20 +79,22 @@ async fn request_profile(
     monitor: &HealthMonitor,
     name: &MemberName,
     read: bool,
+    only_unlogged: bool,
 ) -> anyhow::Result<v1::SurveyReply> {
+    let request = v1::SurveyRequest {
+        read_profile: Some(read),
+        only_unlogged,
+        ..Default::default()
+    };
     let reply = async {
         if *name == monitor.node.config.name {
-            return profile_reply(monitor, read).await;
+            return profile_reply(monitor, &request).await;
         }
         let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
         let joined = monitor
             .node
             .joined()
             .context("this member has not joined a cluster")?;
-        let request = v1::SurveyRequest {
-            read_profile: Some(read),
-            ..Default::default()
-        };
         let reply = joined.forward(name, request).await;
         Ok(reply.map_err(message)?.into_inner())
     };

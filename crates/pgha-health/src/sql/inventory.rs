@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pgha_core::Lsn;
 use pgha_postgres::session::{Session, SessionError};
+
+use crate::rotation::Rotation;
 
 /// pgha's sessions override the preload parameters, so the clients' values are read from the
 /// configuration files.
@@ -29,10 +32,77 @@ pub struct Inventory {
     pub unlogged: BTreeSet<String>,
 }
 
-/// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a
-/// standby may not have yet.
+/// The rows of `inventory.sql`, as kind and name.
+type Needs = Vec<(String, String)>;
+
+/// What was last read from each database, and the server's WAL position then.
+#[derive(Default)]
+pub struct Catalogs {
+    databases: BTreeMap<String, (Option<Lsn>, Needs)>,
+    rotation: Rotation,
+}
+
+impl Catalogs {
+    /// Reads the databases that are new, and those whose turn it is. Returns the number of the latter.
+    pub async fn refresh(
+        &mut self,
+        session: &Session,
+        position: Option<Lsn>,
+        limit: Duration,
+    ) -> Result<usize, SessionError> {
+        let names = super::database_names(session).await?;
+        let existing = BTreeSet::from_iter(&names);
+        self.databases.retain(|name, _| existing.contains(name));
+        let due = self.rotation.next(&names);
+        for name in &names {
+            if due.contains(name) || !self.databases.contains_key(name) {
+                let found = needs(session, name, limit).await;
+                // A database that fails is tried again at once.
+                self.databases.remove(name);
+                self.databases.insert(name.clone(), (position, found?));
+            }
+        }
+        Ok(due.len())
+    }
+
+    /// Whether every database was read at this WAL position, so that none has changed.
+    pub fn are_current(&self, position: Option<Lsn>) -> bool {
+        self.databases.values().all(|(at, _)| *at == position)
+    }
+}
+
+async fn needs(session: &Session, database: &str, limit: Duration) -> Result<Needs, SessionError> {
+    let there = session.connect_to_database(database, limit).await?;
+    let rows = there.rows(include_str!("inventory.sql"), limit).await?;
+    let named = rows
+        .iter()
+        .filter_map(|row| row.text("kind").zip(row.text("name")));
+    Ok(named
+        .map(|(kind, name)| (kind.to_owned(), name.to_owned()))
+        .collect())
+}
+
+/// See [`Inventory::unlogged`]. Reads only the databases with these OIDs.
+pub async fn unlogged_in(
+    session: &Session,
+    databases: BTreeSet<u32>,
+    limit: Duration,
+) -> Result<BTreeSet<String>, SessionError> {
+    let mut unlogged = BTreeSet::new();
+    for oid in databases {
+        if let Some(database) = session.database_name(oid, limit).await? {
+            let found = needs(session, &database, limit).await?.into_iter();
+            unlogged.extend(found.filter_map(|(kind, name)| (kind == "unlogged").then_some(name)));
+        }
+    }
+    Ok(unlogged)
+}
+
+/// Combines the `catalogs` with the server's configuration. `plugins` are the output plugins of
+/// logical slots, which a standby may not have yet.
 pub async fn inventory(
     session: &Session,
+    catalogs: &Catalogs,
     plugins: &[String],
     limit: Duration,
 ) -> Result<Inventory, SessionError> {
@@ -43,38 +113,28 @@ pub async fn inventory(
     let preload = preload.map(|name| name.trim_matches([' ', '"']).to_owned());
     let mut libraries: BTreeSet<_> = preload.chain(plugins.iter().cloned()).collect();
     let mut inventory = Inventory::default();
-    for database in session.databases().await? {
-        let there = session.connect_to_database(&database.name, limit).await?;
-        for row in there
-            .rows(include_str!("inventory.sql"), limit)
-            .await?
-            .iter()
-        {
-            let Some(name) = row.optional::<String>("name")? else {
-                continue;
-            };
-            match row.text("kind") {
-                Some("library") => {
-                    libraries.insert(name);
-                }
-                Some("extension") => {
-                    let path = share.join(format!("extension/{name}.control"));
-                    inventory.contents.insert(format!("extension {name}"), path);
-                }
-                Some("dictionary") => {
-                    let path = share.join("tsearch_data").join(&name);
-                    inventory
-                        .contents
-                        .insert(format!("text search file {name}"), path);
-                }
-                Some("file") => {
-                    inventory
-                        .installed
-                        .insert(format!("file {name}"), vec![name.into()]);
-                }
-                _ => {
-                    inventory.unlogged.insert(name);
-                }
+    for (kind, name) in catalogs.databases.values().flat_map(|(_, needs)| needs) {
+        match kind.as_str() {
+            "library" => {
+                libraries.insert(name.clone());
+            }
+            "extension" => {
+                let path = share.join(format!("extension/{name}.control"));
+                inventory.contents.insert(format!("extension {name}"), path);
+            }
+            "dictionary" => {
+                let path = share.join("tsearch_data").join(name);
+                inventory
+                    .contents
+                    .insert(format!("text search file {name}"), path);
+            }
+            "file" => {
+                inventory
+                    .installed
+                    .insert(format!("file {name}"), vec![name.into()]);
+            }
+            _ => {
+                inventory.unlogged.insert(name.clone());
             }
         }
     }

@@ -8,3 +8,11 @@ pub mod inventory;
 pub mod lock_queues;
 pub mod precheck;
 pub mod relations;
+
+use pgha_postgres::{Session, SessionError};
+
+/// The databases that accept connections.
+pub(crate) async fn database_names(session: &Session) -> Result<Vec<String>, SessionError> {
+    let databases = session.databases().await?;
+    Ok(databases.into_iter().map(|it| it.name).collect())
+}

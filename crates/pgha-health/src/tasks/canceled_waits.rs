@@ -58,6 +58,8 @@ pub(super) async fn watch(
             return;
         };
         log = advanced;
+        let step = "read PostgreSQL's log for canceled commits";
+        (monitor.node.findings).attempted_minor(step, log.error.take());
         if found > 0 {
             server.canceled_waits.fetch_add(found, Ordering::Relaxed);
             monitor.node.wake.wake();
@@ -70,6 +72,7 @@ pub(super) async fn watch(
 struct Log {
     path: Option<PathBuf>,
     position: u64,
+    error: Option<io::Error>,
 }
 
 impl Log {
@@ -91,7 +94,7 @@ impl Log {
 
     fn count(&mut self) -> u64 {
         self.try_count().unwrap_or_else(|error| {
-            tracing::debug!(%error, "could not read PostgreSQL's log");
+            self.error = Some(error);
             0
         })
     }

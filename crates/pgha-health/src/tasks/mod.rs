@@ -80,7 +80,8 @@ async fn keep_session(
                     return std::future::pending().await;
                 };
                 while let Err(error) = log_client_connections(&session, visits).await {
-                    tracing::debug!(%error, "could not write client connections to the PostgreSQL log");
+                    let step = "write client connections to the PostgreSQL log";
+                    monitor.node.findings.attempted_minor(step, Some(error));
                     tick::next(POLL_INTERVAL).await;
                 }
             };

@@ -197,9 +197,10 @@ impl TakeoverMonitor {
             return;
         };
         // Only the primary can create the function; replicas get it through replication.
-        if let Err(error) = session.ensure_clients_function(STATEMENT_TIMEOUT).await {
-            tracing::debug!(%error, "could not create function pgha.clients()");
-        }
+        let created = session.ensure_clients_function(STATEMENT_TIMEOUT).await;
+        // The member's state explains a closed session.
+        let error = created.err().filter(|_| !session.is_closed());
+        (self.monitor.node.findings).attempted_minor("create function pgha.clients()", error);
         let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_TIMEOUT);
         let found = found.await.ok().flatten();
         let database = session.database().to_owned();

@@ -20,6 +20,7 @@ use crate::postgres::{CLIENTS_FIRST_DELAY, ineffective_lines, opened_timeline};
 
 /// Delay before retrying after a PostgreSQL or disk error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RELOAD: &str = "reload PostgreSQL settings and access rules";
 
 impl Agent {
     pub(super) fn apply_settings(&mut self, view: &StateView) {
@@ -55,7 +56,8 @@ impl Agent {
         let delay = own.map(|member| member.tags.apply_delay_ms);
         // The role may change while the settings do not.
         let scoped = view.state.scoped_parameters(self.own_name());
-        let parameters = hash(&format!("{:?} {delay:?} {scoped:?}", view.state.settings));
+        let inputs = (&state.settings, delay, scoped, state.replication_limit());
+        let parameters = hash(&format!("{inputs:?}"));
         if self.handled.parameters != parameters {
             self.handled.parameters = parameters;
             self.prune_left_out(&view.state);
@@ -192,6 +194,7 @@ impl Agent {
             drop(exclusive);
             match outcome {
                 Ok(pending) => {
+                    context.node.findings.attempted(RELOAD, None::<String>);
                     drop(reloading);
                     let _ = events.send(Event::Reloaded(pending));
                 }
@@ -203,7 +206,7 @@ impl Agent {
                     {
                         tracing::debug!(%error, "reload deferred until PostgreSQL accepts connections");
                     } else {
-                        tracing::warn!(%error, "could not reload PostgreSQL settings and access rules; retrying");
+                        context.node.findings.attempted(RELOAD, Some(error));
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                     let _ = events.send(Event::ApplyParameters);

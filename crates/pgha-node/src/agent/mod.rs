@@ -140,14 +140,14 @@ struct Handled {
     opened: Option<TimelineId>,
     opening_reload_pending: bool,
     why: Option<Rationale>,
-    /// Why copies of logical slots could not be compared with the primary's.
-    slot_copies_error: Option<String>,
 }
 
 /// Actions in progress, tracked so that repeating one has no effect.
 #[derive(Default)]
 struct InFlight {
     proposing: bool,
+    /// See [`Event::Proposed`].
+    failed_proposal: Option<(std::mem::Discriminant<pgha_core::Command>, Mono)>,
     disconnecting: bool,
     replication_tasks: BTreeSet<ReplicationTask>,
     /// The epoch for which the replication role is being created, and whether the first attempt has

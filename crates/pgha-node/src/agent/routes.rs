@@ -60,9 +60,9 @@ impl Agent {
         };
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let admitted = self.readers.are_admitted(reading, clock::now());
-        if let Err(error) = self.context.admission.set(view.state.epoch, admitted) {
-            tracing::debug!(%error, "could not enable or disable read-only connections");
-        }
+        let error = self.context.admission.set(view.state.epoch, admitted).err();
+        let step = "enable or disable read-only connections";
+        self.context.node.findings.attempted_minor(step, error);
         self.context.routes.send_if_modified(|current| {
             let changed = **current != routes;
             if changed {

@@ -1,6 +1,7 @@
 //! The events that the agent receives, and the state that it publishes.
 
 use std::collections::BTreeMap;
+use std::mem::Discriminant;
 
 use pgha_core::decide::{
     JobDone, JobKind, ObservedSource, Rationale, SlotComparison, SlotError, Tree, Upstream,
@@ -14,7 +15,7 @@ use pgha_core::report::{
     BackupReport, Facts, LocalOperation, MemberReport, PendingValue, PoolReport,
 };
 use pgha_core::sync::SyncSet;
-use pgha_core::{Epoch, MemberName};
+use pgha_core::{Command, Epoch, MemberName, Mono};
 
 use crate::postgres::{Inspection, ProbeReport, StartDiagnosis};
 
@@ -48,7 +49,7 @@ pub enum Event {
     /// Standbys were asked to connect again.
     Reconnected,
     /// The test connection to this port, begun at this time, has failed.
-    LinkTestFailed((MemberName, pgha_core::report::Port), pgha_core::Mono),
+    LinkTestFailed((MemberName, pgha_core::report::Port), Mono),
     /// A batch of idle sessions was terminated.
     IdleDisconnected,
     /// A stop that waited for logins was sent to PostgreSQL.
@@ -63,8 +64,9 @@ pub enum Event {
     SlotCopiesCompared(Upstream, Result<SlotComparison, String>),
     /// An attempt to create the replication role for this epoch has finished, successfully or not.
     RolesTried(Epoch),
-    /// A proposal has finished, with or without an outcome.
-    Proposed,
+    /// A proposal has finished, with or without an outcome. If it was rejected, commands of its
+    /// kind wait until the given time.
+    Proposed(Option<(Discriminant<Command>, Mono)>),
     /// An attempt to persist this epoch has finished. If it failed, the next decision retries.
     Adopted(Epoch),
     /// Parameters were reloaded; these wait for a restart.

@@ -153,6 +153,9 @@ async fn admit_new_member(
     let is_admitted = state.admitted.contains(&name);
     let is_found = !is_admitted && is_discovered(context, &listed.address).await;
     check_expected(state, &name, is_found)?;
+    if let Err(why) = state.check_room_for(&name) {
+        refuse!(NotAdmitted, "{why}");
+    }
     if !is_admitted {
         let operation = Operation {
             by: name.to_string(),
@@ -331,20 +334,13 @@ pub async fn announce_addresses(context: &Context, state: &ClusterState) {
             .chain(others)
         {
             let member = member.clone();
-            match join::request_admission(
-                &address,
-                &state.cluster_id,
-                state.generation,
-                member,
-                store,
-            )
-            .await
-            {
-                Ok(_) => return,
-                Err(error) => {
-                    let error = format!("{error:#}");
-                    tracing::debug!(%name, error, "could not announce the new addresses");
-                }
+            let (id, generation) = (&state.cluster_id, state.generation);
+            let admitted = join::request_admission(&address, id, generation, member, store).await;
+            let error = admitted.err().map(|error| format!("{name}: {error:#}"));
+            let step = "announce this member's new addresses";
+            context.node.findings.attempted(step, error.as_ref());
+            if error.is_none() {
+                return;
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -44,11 +44,14 @@ pub async fn reconcile_membership(raft: Arc<RaftNode>, context: Arc<Context>) {
         if let Some((name, change)) = change {
             tracing::info!(?change, "changing the Raft membership");
             reconciler.last_failed = None;
-            if let Err(error) = raft.change_membership(change, CHANGE_TIMEOUT).await {
+            let error = raft.change_membership(change, CHANGE_TIMEOUT).await.err();
+            if let Some(error) = &error {
                 tracing::warn!(%error, "could not change the Raft membership");
                 reconciler.last_failed = Some(name);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let findings = &context.node.findings;
+            let delay = findings.attempted("change the Raft membership", error);
+            tokio::time::sleep(delay.max(POLL_INTERVAL)).await;
             continue;
         }
         if let Some(change) =

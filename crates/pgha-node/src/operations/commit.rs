@@ -173,8 +173,14 @@ pub async fn end(node: &Arc<Node>, record: &Record, outcome: Outcome) {
         .is_some_and(|it| it.raft.role().borrow().quorum_fresh);
     let node = Arc::clone(node);
     let committed = tokio::spawn(async move {
-        while commit(&node, &update).await.is_err() {
-            sleep(RETRY_INTERVAL).await;
+        loop {
+            let error = commit(&node, &update).await.err();
+            let message = error.as_ref().map(Status::message);
+            let delay = (node.findings).attempted("record the outcome of an operation", message);
+            if error.is_none() {
+                return;
+            }
+            sleep(delay.max(RETRY_INTERVAL)).await;
         }
     });
     if has_quorum {

@@ -93,7 +93,7 @@ impl LocalPostgres {
     pub(super) async fn update_collation_record(&self, session: &Session) {
         let recorded = session.record_collations(RecordPhase::SwitchingOver, RECORD_TIMEOUT);
         if !matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
-            tracing::debug!(
+            tracing::info!(
                 "could not update the collation record: the switchover uses the previous one"
             );
         }

@@ -8,18 +8,16 @@ use pgha_core::decide::SlotError;
 use pgha_core::journal::Cause;
 use pgha_core::operation::SlotMade;
 use pgha_core::settings::DeclaredSlot;
-use pgha_core::state::PrimaryRecord;
+use pgha_core::state::{PrimaryRecord, REPLICATION_LIMIT_MIN};
 use pgha_core::{ClusterState, Lsn};
+use pgha_data::config::parse_integer;
+use pgha_data::existing::StoredSlot;
 use pgha_postgres::Session;
 use pgha_postgres::session::SlotSpec;
 
 use super::slot_copies::SLOT_SYNC_MIN_VERSION;
 use super::{STATEMENT_TIMEOUT, Worker};
 
-/// PostgreSQL's default for `max_replication_slots`.
-const DEFAULT_MAX_SLOTS: usize = 10;
-/// How many of the default slots the members may need.
-const MAX_MEMBER_SLOTS: usize = 6;
 /// `wal_keep_size` when no slots retain WAL for absent members, so that a host reboot does not
 /// require a re-clone.
 const WAL_KEEP_SIZE_WITHOUT_SLOTS: &str = "1GB";
@@ -155,24 +153,29 @@ fn has_logical(state: &ClusterState) -> bool {
     declared.any(|(_, slot)| matches!(slot, DeclaredSlot::Logical { .. }))
 }
 
-/// The user-set PostgreSQL parameters, plus defaults that the declared slots need.
-/// `stores_logical_slot` says whether the local data directory has a logical slot.
+/// The user-set PostgreSQL parameters, plus what the members and the slots need. `stored` are the
+/// slots in the local data directory.
 pub(super) fn parameters(
     state: &ClusterState,
     major: u32,
-    stores_logical_slot: impl FnOnce() -> bool,
+    stored: &[StoredSlot],
 ) -> BTreeMap<String, String> {
     let mut parameters = state.settings.postgres_parameters.clone();
+    let limit = state.replication_limit();
+    // PostgreSQL does not start with more slots than its limit.
+    let stored_count = u32::try_from(stored.len()).unwrap_or_default();
+    for (name, least) in [
+        ("max_wal_senders", limit),
+        ("max_replication_slots", limit.max(stored_count)),
+    ] {
+        let given = parameters.get(name).and_then(|it| parse_integer(it));
+        if least > given.unwrap_or(REPLICATION_LIMIT_MIN) {
+            parameters.insert(name.to_owned(), least.to_string());
+        }
+    }
     let mut set_default = |name: &str, value: String| {
         parameters.entry(name.to_owned()).or_insert(value);
     };
-    let declared = state.settings.declared_slots().count();
-    if declared + MAX_MEMBER_SLOTS > DEFAULT_MAX_SLOTS {
-        set_default(
-            "max_replication_slots",
-            (declared + DEFAULT_MAX_SLOTS).to_string(),
-        );
-    }
     if !state.settings.use_slots {
         set_default("wal_keep_size", WAL_KEEP_SIZE_WITHOUT_SLOTS.to_owned());
     }
@@ -190,7 +193,7 @@ pub(super) fn parameters(
     let has_unset = unset.clone().next().is_some();
     if has_logical(state)
         || unset.any(|name| state.slots_made.contains_key(name))
-        || has_unset && stores_logical_slot()
+        || has_unset && stored.iter().any(|slot| slot.is_logical)
     {
         parameters.insert("wal_level".to_owned(), "logical".to_owned());
     }
@@ -217,28 +220,25 @@ mod tests {
     #[test]
     fn slots_add_required_parameters_unless_overridden() {
         let mut state = ClusterState::default();
-        assert!(parameters(&state, 17, || false).is_empty());
+        assert!(parameters(&state, 17, &[]).is_empty());
         let mut set = |key: &str, value: &str| state.settings.set(key, value).expect("valid");
         set("slots.changes", "logical:shop:pgoutput");
         set("postgres.parameters.hot_standby_feedback", "off");
-        assert_eq!(parameters(&state, 15, || false)["wal_level"], "logical");
-        assert!(!parameters(&state, 15, || false).contains_key("sync_replication_slots"));
-        assert_eq!(
-            parameters(&state, 17, || false)["sync_replication_slots"],
-            "on"
-        );
-        assert_eq!(
-            parameters(&state, 17, || false)["hot_standby_feedback"],
-            "off"
-        );
-        for number in 0..4 {
+        assert_eq!(parameters(&state, 15, &[])["wal_level"], "logical");
+        assert!(!parameters(&state, 15, &[]).contains_key("sync_replication_slots"));
+        assert_eq!(parameters(&state, 17, &[])["sync_replication_slots"], "on");
+        assert_eq!(parameters(&state, 17, &[])["hot_standby_feedback"], "off");
+        for number in 0..7 {
             let key = format!("slots.s{number}");
             state.settings.set(&key, "physical").expect("valid");
         }
-        assert_eq!(
-            parameters(&state, 15, || false)["max_replication_slots"],
-            "15"
-        );
+        for (given, effective) in [("10", "20"), ("25", "25")] {
+            let key = "postgres.parameters.max_wal_senders";
+            state.settings.set(key, given).expect("valid");
+            let parameters = parameters(&state, 15, &[]);
+            assert_eq!(parameters["max_wal_senders"], effective);
+            assert_eq!(parameters["max_replication_slots"], "20");
+        }
     }
 
     #[test]
@@ -250,15 +250,20 @@ mod tests {
             .expect("valid");
         settings.set("slots.old", "physical").expect("valid");
         settings.unset("slots.old").expect("declared");
-        assert_eq!(parameters(&state, 15, || false)["wal_level"], "replica");
+        assert_eq!(parameters(&state, 15, &[])["wal_level"], "replica");
         // A slot that existed before it was declared has no record.
-        assert_eq!(parameters(&state, 15, || true)["wal_level"], "logical");
+        let stored = [StoredSlot {
+            name: "old".to_owned(),
+            is_logical: true,
+            restart_lsn: None,
+        }];
+        assert_eq!(parameters(&state, 15, &stored)["wal_level"], "logical");
         let made = SlotMade {
             slot: "old".to_owned(),
             node: "n1".into(),
             from: Lsn(8),
         };
         state.slots_made.insert("old".to_owned(), made);
-        assert_eq!(parameters(&state, 15, || false)["wal_level"], "logical");
+        assert_eq!(parameters(&state, 15, &[])["wal_level"], "logical");
     }
 }

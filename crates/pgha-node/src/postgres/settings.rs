@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pgha_core::decide::Upstream;
+use pgha_core::lineage::HistoryEnd;
 use pgha_core::report::{Finding, PendingValue, RejectedParameter};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
@@ -48,10 +49,8 @@ impl ExclusiveSession {
         self.settings.certificate = blocking_io(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
         let major = self.server.installation().version.major;
-        let mut given = declared_slots::parameters(state, major, || {
-            let slots = blocking_io(|| stored_slots(&self.server.layout.data_dir));
-            slots.iter().any(|slot| slot.is_logical)
-        });
+        let stored = blocking_io(|| stored_slots(&self.server.layout.data_dir));
+        let mut given = declared_slots::parameters(state, major, &stored);
         self.settings.wal_bounds = *self.server.cache.wal_bounds.lock();
         let is_given = state
             .settings
@@ -303,7 +302,7 @@ impl ExclusiveSession {
     pub async fn follow(
         &mut self,
         upstream: &Upstream,
-        history: Option<(TimelineId, String)>,
+        history: Option<HistoryEnd>,
         source: Option<&Source>,
     ) -> anyhow::Result<()> {
         self.source = source.cloned();
@@ -311,9 +310,9 @@ impl ExclusiveSession {
         let data_dir = self.server.layout.data_dir.clone();
         let mut settings = self.settings.clone();
         let session = self.session().await?;
-        if let Some((timeline, text)) = history {
+        if let Some(end) = history {
             session
-                .install_history(&data_dir, (timeline, &text), STATEMENT_TIMEOUT)
+                .install_history(&data_dir, &end, STATEMENT_TIMEOUT)
                 .await?;
         }
         session

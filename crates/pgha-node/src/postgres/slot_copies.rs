@@ -2,19 +2,14 @@
 //! replica.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::decide::{SlotComparison, SlotCopies, Upstream};
 use pgha_core::settings::DeclaredSlot;
-use pgha_postgres::slot_sync::{LogicalPosition, SlotFile, install};
-use pgha_postgres::{Session, SessionError};
+use pgha_postgres::slot_sync::{SlotFile, install};
 
 use super::{ExclusiveSession, LocalPostgres, STATEMENT_TIMEOUT, Worker};
 
-/// Advancing a slot reads all WAL consumed since the last advance, which can be a lot after an
-/// outage.
-const ADVANCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// From this major version on, PostgreSQL synchronizes slots itself.
 pub const SLOT_SYNC_MIN_VERSION: u32 = 17;
 
@@ -40,21 +35,21 @@ impl Worker {
         }
         let ready = files.iter().map(|file| file.name.clone()).collect();
         *self.loaded_slots.lock() = files;
-        let mut safe = BTreeSet::new();
+        let (mut safe, mut moved) = (BTreeSet::new(), Vec::new());
         for name in copies {
             let Some(original) = upstream_slots.get(name).copied() else {
                 continue;
             };
             let was_safe = held.is_some() && safe_before.contains(name);
-            let is_done = was_safe && comparison.done.get(name) == Some(&original);
-            let is_good = match is_done {
-                true => Ok(true),
-                false => self.advance_copy(name, original, held).await,
-            };
-            comparison.log_error_once(name, is_good.as_ref().err());
-            if is_good.unwrap_or(false) {
+            match was_safe && comparison.done.get(name) == Some(&original) {
+                true => drop(safe.insert(name.clone())),
+                false => moved.push((name, original)),
+            }
+        }
+        for (name, original, copy) in comparison.advance(self.server(), &moved).await {
+            if copy.has_catalog_rows_of(original, held) {
                 comparison.done.insert(name.clone(), original);
-                safe.insert(name.clone());
+                safe.insert(name);
             }
         }
         Ok(SlotComparison {
@@ -62,20 +57,6 @@ impl Worker {
             safe,
             ready,
         })
-    }
-
-    /// Advances one slot copy. Returns true if a consumer can resume from it.
-    async fn advance_copy(
-        &self,
-        name: &str,
-        original: LogicalPosition,
-        held: Option<u32>,
-    ) -> Result<bool, SessionError> {
-        let options = self.server().session_options();
-        let to = original.confirmed;
-        let moved = Session::advance_slot_copy(&options, name, to, ADVANCE_TIMEOUT);
-        let moved = moved.await?;
-        Ok(moved.is_some_and(|copy| copy.has_catalog_rows_of(original, held)))
     }
 
     /// Takes the files that were read for the next start.

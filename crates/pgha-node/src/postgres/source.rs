@@ -54,7 +54,9 @@ impl SourceWatch {
                         match advance_slot(&asked, seen, end).await {
                             Ok(()) => released = end,
                             Err(error) => {
-                                tracing::debug!(%error, "could not advance the replication slot on the source");
+                                tracing::warn!(%error, "could not advance the replication slot on the source");
+                                // The next attempt comes once as much WAL is unread again.
+                                released = end;
                             }
                         }
                     }
@@ -82,6 +84,7 @@ impl SourceWatch {
             return;
         };
         tokio::spawn(async move {
+            let mut failure = None;
             for _ in 0..DROP_ATTEMPTS {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 for address in &source.addresses {
@@ -92,11 +95,16 @@ impl SourceWatch {
                         // Stop here: a later operation may create a slot with the same name.
                         Ok(true) => return,
                         Ok(false) => {}
-                        Err(error) => {
-                            tracing::debug!(%error, address, slot, "could not drop the replication slot on the source yet");
-                        }
+                        Err(error) => failure = Some(format!("{address}: {error}")),
                     }
                 }
+            }
+            if let Some(error) = failure {
+                tracing::warn!(
+                    error,
+                    slot,
+                    "could not drop the replication slot on the source; drop it there, or it retains WAL"
+                );
             }
         });
     }

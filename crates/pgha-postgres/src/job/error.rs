@@ -47,6 +47,19 @@ pub enum JobError {
         /// Its last output.
         tail: String,
     },
+    /// The source has reached its limit of WAL senders or replication slots.
+    #[error(
+        "{kind} failed: the source has reached {parameter}; run `pgha-ctl doctor` to see how to \
+         raise it: {tail}"
+    )]
+    SourceFull {
+        /// The job.
+        kind: JobKind,
+        /// The limit.
+        parameter: &'static str,
+        /// Its last output.
+        tail: String,
+    },
     /// `pg_rewind` cannot repair the directory: clone it.
     #[error("cannot rewind ({reason}); a re-clone is required")]
     NotRewindable {
@@ -125,8 +138,17 @@ const SOURCE_ERRORS: [&str; 12] = [
 /// Classifies a failure by the last output of the binary, which runs under `LC_ALL=C`.
 pub(crate) fn classify(kind: JobKind, status: String, tail: String) -> JobError {
     let contains_any = |words: &[&str]| words.iter().any(|word| tail.contains(word));
+    // The server's message may be in any language, but it names the parameter.
+    let mut limits = ["max_wal_senders", "max_replication_slots"].into_iter();
+    let reached = limits.find(|it| kind == JobKind::Clone && tail.contains(it));
     if contains_any(&DISK_FULL) {
         JobError::DiskFull { kind, tail }
+    } else if let Some(parameter) = reached {
+        JobError::SourceFull {
+            kind,
+            parameter,
+            tail,
+        }
     } else if contains_any(&SOURCE_ERRORS) {
         JobError::Source { kind, tail }
     } else {
@@ -148,6 +170,9 @@ mod tests {
         assert!(matches!(classified(away), JobError::Source { .. }));
         let refused = "pg_basebackup: error: FATAL:  password authentication failed";
         assert!(matches!(classified(refused), JobError::Source { .. }));
+        let full = "pg_basebackup: error: FATAL:  number of requested standby connections exceeds max_wal_senders";
+        let text = classified(full).to_string();
+        assert!(text.contains("has reached max_wal_senders"), "{text}");
         let own = "2026-11-22 [7] FATAL:  could not access the status of transaction 0";
         assert!(matches!(classified(own), JobError::Failed { .. }));
         assert!(matches!(

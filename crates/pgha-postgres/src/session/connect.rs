@@ -64,6 +64,15 @@ impl Session {
         self.value(sql, SETUP_TIMEOUT).await
     }
 
+    /// Opens a session as pgha's own role in `database`.
+    pub async fn connect_in(
+        options: &SessionOptions,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
+        with_timeout(limit, Self::open_in(database, SIDECAR_ROLE, options)).await
+    }
+
     /// Opens another session as the same role, in `database`.
     pub async fn connect_to_database(
         &self,

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::probe::timeline_of_walfile;
 use super::reload::ReloadError;
 use super::{Session, SessionError};
+use pgha_core::lineage::HistoryEnd;
 use pgha_data::config::{ManagedSettings, Upstream};
 use pgha_data::files::blocking_io;
 use pgha_data::postmaster::is_sleeping;
@@ -107,12 +108,12 @@ impl Session {
     pub async fn install_history(
         &self,
         data_dir: &Path,
-        (timeline, text): (TimelineId, &str),
+        end: &HistoryEnd,
         limit: Duration,
     ) -> Result<(), SessionError> {
         let mode = self.value("SHOW archive_mode", limit).await?;
         let archives = mode.as_deref() == Some("always");
-        if let Err(error) = blocking_io(|| install_history(data_dir, timeline, text, archives)) {
+        if let Err(error) = blocking_io(|| install_history(data_dir, end, archives)) {
             tracing::warn!(%error, "could not store the primary's timeline history file");
             return Ok(());
         }

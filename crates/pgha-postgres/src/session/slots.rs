@@ -1,7 +1,7 @@
 //! Replication slots: those of members, named by timeline and member (`pgha_t4_n2`), and the
 //! logical ones of consumers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgha_core::Lsn;
@@ -9,7 +9,7 @@ use pgha_core::decide::is_member_slot;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, with_timeout};
+use super::{Session, SessionError, SessionOptions};
 use pgha_data::config::quote_literal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -194,7 +194,7 @@ impl Session {
         plugin: &str,
         limit: Duration,
     ) -> Result<(), SessionError> {
-        let session = with_timeout(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
+        let session = Self::connect_in(options, database, limit).await?;
         let plugin = quote_literal(plugin)?;
         let sql = format!(
             "SELECT pg_catalog.pg_create_logical_replication_slot('pgha_try', {plugin}, true)"
@@ -212,7 +212,7 @@ impl Session {
         plugin: &str,
         limit: Duration,
     ) -> Result<Lsn, SessionError> {
-        let session = with_timeout(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
+        let session = Self::connect_in(options, database, limit).await?;
         // PostgreSQL 17 and later synchronize the slot to the replicas natively.
         let failover = match session.version.major {
             ..17 => "",
@@ -225,20 +225,27 @@ impl Session {
         session.rows(&sql, limit).await?.one()?.required("lsn")
     }
 
-    /// Advances a replica's copy of a logical slot to `to`, in a separate session in the slot's
-    /// database. Returns its new position, if the replica has replayed that far.
+    /// The database of each logical slot.
+    pub async fn slot_databases(
+        &self,
+        limit: Duration,
+    ) -> Result<BTreeMap<String, String>, SessionError> {
+        let sql = "SELECT slot_name, datname FROM pg_catalog.pg_get_replication_slots() AS s \
+                   JOIN pg_catalog.pg_database AS d ON d.oid = s.datoid";
+        let rows = self.rows(sql, limit).await?;
+        rows.iter()
+            .map(|row| Ok((row.required("slot_name")?, row.required("datname")?)))
+            .collect()
+    }
+
+    /// Advances a replica's copy of a logical slot to `to`, in a session in the slot's database that
+    /// logs nothing from then on. Returns its new position, if the replica has replayed that far.
     pub async fn advance_slot_copy(
-        options: &SessionOptions,
+        &self,
         name: &str,
         to: Lsn,
         limit: Duration,
     ) -> Result<Option<LogicalPosition>, SessionError> {
-        let session = Self::connect(options, limit).await?;
-        let Some((database, _)) = session.logical_slot(name, limit).await? else {
-            return Ok(None);
-        };
-        drop(session);
-        let session = with_timeout(limit, Self::open_in(&database, SIDECAR_ROLE, options)).await?;
         let name = quote_literal(name)?;
         // Otherwise each advance would write to PostgreSQL's log.
         let sql = format!(
@@ -248,13 +255,13 @@ impl Session {
              WHERE slot_name = {name} AND slot_type = 'logical' AND NOT active \
               AND confirmed_flush_lsn <= least('{to}'::pg_lsn, pg_catalog.pg_last_wal_replay_lsn())"
         );
-        session.query(&sql, limit).await?;
+        self.query(&sql, limit).await?;
         let sql = format!(
             "SELECT catalog_xmin, confirmed_flush_lsn FROM pg_catalog.pg_get_replication_slots() \
              WHERE slot_name = {name} AND slot_type = 'logical' \
               AND confirmed_flush_lsn <= pg_catalog.pg_last_wal_replay_lsn()"
         );
-        let rows = session.rows(&sql, limit).await?;
+        let rows = self.rows(&sql, limit).await?;
         let Some(row) = rows.first() else {
             return Ok(None);
         };

@@ -227,10 +227,6 @@ pub(crate) fn term(vote: &Vote) -> u64 {
     vote.leader_id.term
 }
 
-/// The maximum size of a command. Store records may be four times as large, so that a command
-/// accepted by one version fits the records of another.
-pub const COMMAND_BYTES_MAX: usize = 16 * 1024;
-
 /// Why a command was refused, or why its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -258,11 +254,8 @@ pub enum ProposeError {
         leader: Option<Leader>,
     },
     /// Nothing was written.
-    #[error("the command is too large: {bytes} bytes, maximum {COMMAND_BYTES_MAX}")]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-    },
+    #[error(transparent)]
+    TooLarge(#[from] pgha_core::parts::TooLarge),
     /// Raft has stopped on this member, and the process has to exit.
     #[error("Raft has stopped on this member: {0}")]
     Fatal(String),
@@ -273,7 +266,7 @@ impl ProposeError {
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Self::TimedOut(_) | Self::LeadershipLost { .. } | Self::Fatal(_) => true,
-            Self::NotLeader { .. } | Self::NoQuorum { .. } | Self::TooLarge { .. } => false,
+            Self::NotLeader { .. } | Self::NoQuorum { .. } | Self::TooLarge(_) => false,
         }
     }
 }

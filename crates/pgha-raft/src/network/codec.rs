@@ -279,7 +279,7 @@ mod tests;
 
 const CHUNK_BYTES: usize = 256 * 1024;
 /// The replicated state takes kilobytes; a larger snapshot than this is not valid.
-const STATE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+pub(crate) const STATE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The chunks of a snapshot; the first one carries its head, even where there is no data.
 pub(crate) fn chunks(

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use pgha_core::{Applied, Command, Generation, MemberName, Mono, RaftId, StoreId};
+use pgha_core::{Applied, Command, Generation, Level, MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
 use crate::clock;
-use crate::core::{COMMAND_BYTES_MAX, Core, Leader, ProposeError, check_leadership};
+use crate::core::{Core, Leader, ProposeError, check_leadership};
 use crate::membership::{ChangeQueue, MembershipChange, MembershipError};
 use crate::network::identity::IdentityError;
 use crate::role::{RaftFailure, RoleView};
@@ -37,6 +37,8 @@ pub struct RaftNode {
     pub(crate) core: Arc<Core>,
     service: RaftService,
     changes: ChangeQueue,
+    /// Held while a command is written in parts, because the next one would abort it.
+    parts: Mutex<()>,
     roles: watch::Receiver<RoleView>,
     fatal: watch::Receiver<Option<RaftFailure>>,
     tasks: Vec<JoinHandle<()>>,
@@ -51,15 +53,37 @@ impl RaftNode {
         command: Command,
         deadline: Duration,
     ) -> Result<Applied, ProposeError> {
-        let core = &self.core;
-        let bytes = serde_json::to_vec(&command).map_or(usize::MAX, |json| json.len());
-        if bytes > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes });
+        let level = self.core.state.borrow().state.level;
+        self.propose_at(level, command, deadline).await
+    }
+
+    /// Like [`Self::propose`], if every member is known to support `level`. A large command is
+    /// committed part by part, each within `deadline`, so that other commands can pass it.
+    pub async fn propose_at(
+        &self,
+        level: Level,
+        command: Command,
+        deadline: Duration,
+    ) -> Result<Applied, ProposeError> {
+        let entries = command.into_entries(level)?;
+        let _alone = match entries.len() {
+            1 => None,
+            _ => Some(self.parts.lock().await),
+        };
+        for entry in entries {
+            if let Err(refusal) = self.write(entry, deadline).await? {
+                return Ok(Err(refusal));
+            }
         }
+        Ok(Ok(()))
+    }
+
+    async fn write(&self, command: Command, deadline: Duration) -> Result<Applied, ProposeError> {
+        let core = &self.core;
         let written = async {
             let _shared = core.proposals.read().await;
             check_leadership(core)?;
-            Ok(core.raft.client_write(command).await)
+            Ok::<_, ProposeError>(core.raft.client_write(command).await)
         };
         let outcome = match tokio::time::timeout(self.extend_timeout(deadline), written).await {
             Ok(outcome) => Ok(outcome?),

@@ -76,6 +76,7 @@ impl RaftNode {
             core,
             service: service.clone(),
             changes,
+            parts: tokio::sync::Mutex::default(),
             roles: role_view,
             fatal: fatal_view,
             tasks,

@@ -16,7 +16,7 @@ mod open;
 mod panics;
 mod pieces;
 mod quarantine;
-mod record;
+pub(crate) mod record;
 mod sled_disk;
 mod slot_file;
 mod snapshot_file;

@@ -51,13 +51,13 @@ fn three_members_form_and_agree() {
 }
 
 #[test]
-fn a_large_command_is_refused_before_it_is_written() {
+fn below_level_12_a_large_command_is_refused_before_it_is_written() {
     let cluster = Cluster::formed(1);
     let applied = cluster.role(1).applied;
     let large = command(&"x".repeat(17_000));
     let refused = cluster.command(1, large, Duration::from_secs(5));
     assert!(
-        matches!(refused, Err(ProposeError::TooLarge { .. })),
+        matches!(refused, Err(ProposeError::TooLarge(_))),
         "{refused:?}"
     );
     assert!(!refused.unwrap_err().is_outcome_unknown());

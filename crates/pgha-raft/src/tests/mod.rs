@@ -8,6 +8,7 @@ mod elections;
 mod forming;
 mod harness;
 mod identities;
+mod largest;
 mod members;
 mod process;
 mod recovery;

@@ -151,8 +151,10 @@ impl Pooler {
         }
         blocking_io(|| std::fs::create_dir_all(&self.files.directory))?;
         while let Err(error) = self.refresh_files().await {
-            // PostgreSQL is starting or being cloned, so no client could log in yet.
-            tracing::debug!(%error, "could not load the pooler's user list yet");
+            // The member's state explains it while PostgreSQL is starting or being cloned.
+            let node = &self.routing.node;
+            let unexplained = node.is_serving().then_some(error);
+            (node.findings).attempted("load the pooler's user list", unexplained);
             tokio::time::sleep(RETRY_DELAY_MIN).await;
         }
         let (fence, port) = (Arc::clone(&self.fence), self.port);

@@ -174,8 +174,13 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
                 adopted: agreed.adopted,
                 source,
             };
-            if let Err(error) = raft.propose(Command::Create(create), CREATE_TIMEOUT).await {
-                tracing::debug!(%error, "could not write the cluster's first Raft entry");
+            let created = raft.propose_at(agreed.level, Command::Create(create), CREATE_TIMEOUT);
+            let (error, step) = (created.await.err(), "write the cluster's first Raft entry");
+            let delay = context.node.findings.attempted(step, error.as_ref());
+            if let Some(error) = error {
+                let why = format!("could not {step}: {error}");
+                context.node.waiting.send_replace((Reason::Forming, why));
+                tokio::time::sleep(delay).await;
             }
         }
         tokio::select! {

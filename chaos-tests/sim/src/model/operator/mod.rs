@@ -12,6 +12,7 @@ use pgha_core::command::Revoke;
 use pgha_core::decide::Tree;
 use pgha_core::journal::Cause;
 use pgha_core::operation::Change;
+use pgha_core::parts::ENTRY_BYTES_MAX;
 use pgha_core::{Command, Level, MemberKind, Reason};
 use rand::Rng;
 
@@ -171,9 +172,13 @@ impl World {
                 ("max_lag_on_failover", bytes.to_string())
             }
         };
-        let set = BTreeMap::from([(key.to_owned(), value)]);
+        let mut set = BTreeMap::from([(key.to_owned(), value)]);
         let knows = self.nodes[leader].supported_level;
         let mut state = self.nodes[leader].disk.state.clone();
+        if state.level >= Level::V0_7 && state.settings.version % 4 == 1 {
+            let large = state.epoch.to_string().repeat(ENTRY_BYTES_MAX / 2);
+            set.insert("postgres.parameters.app.large".to_owned(), large);
+        }
         // Another change may have been committed first.
         state.settings.version -= u64::from(self.chance(20)).min(state.settings.version);
         if knows < Level::V0_2 {

@@ -38,6 +38,12 @@ impl World {
         if let Command::Primary(primary) = &command {
             self.observe(Observation::Proposed(node, primary));
         }
+        let level = self.nodes[node].disk.state.level;
+        let mut rest = match command.into_entries(level) {
+            Ok(entries) => entries.into_iter(),
+            Err(error) => return self.observe(Observation::TooLarge(node, error)),
+        };
+        let Some(command) = rest.next() else { return };
         let delay = self.random_delay(1, 15);
         let proposal = Proposal {
             by: node,
@@ -45,6 +51,7 @@ impl World {
             number,
             term,
             command,
+            rest,
             tries: 0,
         };
         self.queue
@@ -67,7 +74,16 @@ impl World {
             self.append(by, Entry::Command(proposal.command));
             self.send_heartbeats(by);
             self.apply_soon(by);
-            if !self.fault_chance(5) {
+            if let Some(command) = proposal.rest.next() {
+                let next = Proposal {
+                    command,
+                    tries: 0,
+                    ..proposal
+                };
+                let delay = self.random_delay(1, 15);
+                self.queue
+                    .push(self.now + delay, Event::Commit(Box::new(next)));
+            } else if !self.fault_chance(5) {
                 let delay = self.random_delay(0, 5);
                 let known = NodeEvent::Proposed(proposal.nonce, proposal.number);
                 self.schedule_sidecar(by, delay, known);
@@ -138,6 +154,7 @@ impl World {
                 self.on_opening_committed();
             }
             Command::Opened(_) => self.on_opening_committed(),
+            Command::Part(part) if part.number + 1 == part.count => self.count("command in parts"),
             Command::Operation(operation) => match operation.change {
                 Change::Upgrade(UpgradeStep::Cutover { .. }) => self.inject_cutover_fault(),
                 Change::Upgrade(UpgradeStep::Exchange { .. }) => {

@@ -17,7 +17,7 @@ use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
 use pgha_node::operations::requested;
 use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
-use pgha_raft::{COMMAND_BYTES_MAX, ProposeError, RaftNode};
+use pgha_raft::{ProposeError, RaftNode};
 use tonic::Status;
 
 pub(super) use resolve::resolve;
@@ -62,7 +62,7 @@ pub(super) fn command(
         Command::ChangeSettings(change) if state.level >= Level::V0_2 => {
             let version = change.expected_version + 1;
             let change = Change::Settings(Box::new(change));
-            // The event has the values. They would count twice against the size of the command.
+            // The event has the values.
             let record = requested(by).record("settings", &format!("settings version {version}"));
             let command = Update::start(record.clone(), Some(change)).into_command(state.level);
             (
@@ -72,13 +72,10 @@ pub(super) fn command(
         }
         older => (older, None),
     };
-    let bytes = serde_json::to_vec(&command).map_or(usize::MAX, |json| json.len());
-    if bytes > COMMAND_BYTES_MAX {
-        let text = format!(
-            "settings not changed: the change is {bytes} bytes and the limit is \
-             {COMMAND_BYTES_MAX}; split it into smaller changes"
-        );
-        return Err(refused(text));
+    if let Err(error) = command.clone().into_entries(state.level) {
+        return Err(refused(format!(
+            "settings not changed: {error}; split it into smaller changes, or upgrade all members"
+        )));
     }
     Ok((command, record))
 }

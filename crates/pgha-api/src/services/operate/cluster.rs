@@ -236,6 +236,7 @@ fn admit(state: &ClusterState, name: &str) -> Result<Change, Refused> {
     if state.members.contains_key(&name) {
         return Err(format!("{name} is already a member: see `pgha-ctl member list`").into());
     }
+    state.check_room_for(&name)?;
     Ok(Change::Admit(name))
 }
 

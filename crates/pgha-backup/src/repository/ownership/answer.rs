@@ -26,14 +26,9 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
             })));
         }
         let knows_token = !backups.state().tokens.reported().is_empty();
-        if knows_token
-            && lacks_primary(&node, joined)
-            && let Err(why) = answer(&backups).await
-        {
-            tracing::debug!(
-                why,
-                "could not look for a question in the backup repository"
-            );
+        if knows_token && lacks_primary(&node, joined) {
+            let step = "look for another cluster's claim in the backup repository";
+            (node.findings).attempted_minor(step, answer(&backups).await.err());
         }
     }
 }

@@ -3,17 +3,18 @@
 
 use crate::decide::links::FAILURE_MEMORY;
 use crate::decide::{Local, Upstream};
+use crate::lineage::HistoryEnd;
 use crate::report::Port;
-use crate::{ClusterState, Mono, TimelineId};
+use crate::{ClusterState, Mono};
 
 impl Local {
-    /// The file to store before following `upstream`, whose history has been checked (P7).
+    /// The end of the file to store before following `upstream`, whose history has been checked (P7).
     pub fn history_file(
         &self,
         state: &ClusterState,
         upstream: &Upstream,
         now: Mono,
-    ) -> Option<(TimelineId, String)> {
+    ) -> Option<HistoryEnd> {
         let record = state
             .primary()
             .filter(|it| it.opened && it.epoch == upstream.epoch)?;
@@ -24,7 +25,10 @@ impl Local {
             .failed_connections
             .get(&(record.node.clone(), Port::Postgres));
         let is_reachable = failed_at.is_none_or(|at| now >= *at + FAILURE_MEMORY + self.latency);
-        let text = state.history_file.clone()?;
-        (upstream.node == record.node && is_next && is_reachable).then_some((record.timeline, text))
+        (upstream.node == record.node && is_next && is_reachable).then_some(HistoryEnd {
+            timeline: record.timeline,
+            prefix: state.history_prefix,
+            text: state.history_file.clone()?,
+        })
     }
 }

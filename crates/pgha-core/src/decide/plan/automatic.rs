@@ -152,6 +152,18 @@ pub(super) fn journal_slots(
     }
 }
 
+/// Makes room for more WAL senders and slots from the members' next restart on.
+pub(super) fn raise_replication_limit(
+    input: &Input<'_>,
+    holder: &MemberReport,
+    decision: &mut Decision,
+) {
+    let clients = holder.replication_clients;
+    if let Some(command) = input.state.raise_replication_limit_command(clients) {
+        decision.propose(command);
+    }
+}
+
 /// Reverts a value with which PostgreSQL does not start on any member.
 pub(super) fn revert_failing_parameter(
     input: &Input<'_>,

@@ -76,6 +76,7 @@ pub(super) fn watch(
     automatic::revert_failing_parameter(input, reports, decision);
     if let Some(holder) = holder {
         lease_ceiling::lower(input, holder, decision);
+        automatic::raise_replication_limit(input, holder, decision);
     }
 }
 

@@ -145,6 +145,7 @@ pub(super) fn opened(epoch: u64, timeline: u32, fork: Option<u64>) -> Command {
         fork_lsn: fork.map(Lsn),
         fork_row_lsn: fork.map(|lsn| Lsn(lsn + 0x100)),
         history: None,
+        history_prefix: 0,
         steps: Vec::new(),
     })
 }

@@ -285,6 +285,7 @@ fn restarted() -> Scene {
         fork_lsn: Some(Lsn(0x1000)),
         fork_row_lsn: None,
         history: None,
+        history_prefix: 0,
         steps: Vec::new(),
     };
     scene.local.promoted = Some((opened, NOW));

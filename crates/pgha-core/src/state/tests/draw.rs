@@ -116,6 +116,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             fork_lsn: (draw.small > 1).then_some(Lsn(u64::from(draw.small))),
             fork_row_lsn: None,
             history: None,
+            history_prefix: 0,
             steps: Vec::new(),
         }),
         10 => Command::Handover {

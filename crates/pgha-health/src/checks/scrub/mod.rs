@@ -115,7 +115,7 @@ impl Scrubber {
     }
 
     fn record_failure(&mut self, error: &anyhow::Error) {
-        tracing::debug!(error = format!("{error:#}"), "could not scrub data pages");
+        tracing::info!(error = format!("{error:#}"), "could not scrub data pages");
         if error.is::<FileError>() {
             self.state.skipped = Some(error.to_string());
             self.publish();

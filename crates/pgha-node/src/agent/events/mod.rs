@@ -85,9 +85,8 @@ impl Agent {
                 *last = at.max(*last);
             }
             Event::Slots(outcome) => {
-                if let Err(error) = outcome {
-                    tracing::warn!(error, "could not update replication slots");
-                }
+                let findings = &self.context.node.findings;
+                findings.attempted("update replication slots", outcome.err());
                 self.probe_now();
             }
             Event::SlotsCreated(created) => self.local.record_created_slots(created),
@@ -107,7 +106,9 @@ impl Agent {
             Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
             Event::IdleDisconnected => self.in_flight.disconnecting = false,
             Event::StopSent => self.local.is_stop_delayed = false,
-            Event::Proposed => self.in_flight.proposing = false,
+            Event::Proposed(failed) => {
+                (self.in_flight.proposing, self.in_flight.failed_proposal) = (false, failed);
+            }
             Event::Adopted(epoch) => {
                 if self.in_flight.adopting == Some(epoch) {
                     self.in_flight.adopting = None;

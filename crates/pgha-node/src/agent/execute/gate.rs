@@ -164,10 +164,15 @@ impl Agent {
         if std::mem::replace(&mut self.in_flight.disconnecting, true) {
             return;
         }
+        let node = Arc::clone(&self.context.node);
         self.spawn_task(async move {
-            if let Err(error) = worker.exclusive().await.terminate_idle(IDLE_BATCH).await {
-                tracing::debug!(%error, "could not terminate idle sessions");
-            }
+            let error = worker
+                .exclusive()
+                .await
+                .terminate_idle(IDLE_BATCH)
+                .await
+                .err();
+            (node.findings).attempted_minor("terminate idle sessions", error);
             tokio::time::sleep(IDLE_BATCH_DELAY).await;
             Event::IdleDisconnected
         });

@@ -7,6 +7,7 @@ mod job;
 mod replication;
 mod start;
 
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +24,9 @@ pub(super) use job::RunningJob;
 pub(super) use replication::ReplicationTask;
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Without a quorum Raft refuses proposals immediately, so a leader short of CPU would spend what
-/// it has on retries.
-const NO_QUORUM_DELAY: Duration = Duration::from_millis(100);
+/// The pause after a failed proposal. Without a quorum Raft refuses proposals immediately, so a
+/// leader short of CPU would spend what it has on retries.
+const PROPOSAL_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Agent {
     pub(super) fn execute(&mut self, action: &Action) {
@@ -93,24 +94,42 @@ impl Agent {
     }
 
     pub(super) fn propose(&mut self, command: &Command) {
-        if std::mem::replace(&mut self.in_flight.proposing, true) {
+        let (kind, now) = (discriminant(command), clock::now());
+        // Only the kind of command that keeps failing waits for long, so that a failover does not.
+        let failed = self.in_flight.failed_proposal;
+        if failed.is_some_and(|(failed, retry_at)| failed == kind && now < retry_at)
+            || std::mem::replace(&mut self.in_flight.proposing, true)
+        {
             return;
         }
-        self.noticed.record_proposal(command, clock::now());
+        self.noticed.record_proposal(command, now);
         let (raft, command) = (Arc::clone(&self.joined.raft), command.clone());
+        let node = Arc::clone(&self.context.node);
         self.spawn_task(async move {
             tracing::debug!(?command, "proposed");
-            match raft.propose(command, PROPOSE_TIMEOUT).await {
-                Ok(Ok(())) => {}
-                Ok(Err(refusal)) => tracing::info!(%refusal, "Raft proposal rejected"),
+            let error = match raft.propose(command, PROPOSE_TIMEOUT).await {
+                Ok(applied) => applied.err().map(|refusal| refusal.to_string()),
+                Err(error @ ProposeError::TooLarge(_)) => Some(error.to_string()),
+                // `status` already explains a missing quorum or leader, and either may end any time.
                 Err(error) => {
                     tracing::warn!(%error, "could not confirm a Raft proposal");
-                    if matches!(error, ProposeError::NoQuorum { .. }) {
-                        tokio::time::sleep(NO_QUORUM_DELAY).await;
+                    if !matches!(error, ProposeError::TimedOut(_)) {
+                        tokio::time::sleep(PROPOSAL_PAUSE_MAX).await;
                     }
+                    return Event::Proposed(None);
                 }
+            };
+            let step = "commit a change of the cluster state";
+            let delay = node.findings.attempted(step, error.as_ref());
+            let Some(error) = error else {
+                return Event::Proposed(None);
+            };
+            let retry_at = clock::now() + delay;
+            if delay < PROPOSAL_PAUSE_MAX {
+                tracing::info!(error, "Raft proposal rejected");
             }
-            Event::Proposed
+            tokio::time::sleep(delay.min(PROPOSAL_PAUSE_MAX)).await;
+            Event::Proposed(Some((kind, retry_at)))
         });
     }
 

@@ -127,8 +127,7 @@ impl Agent {
             async move {
                 let outcome = worker.reconcile_slots(&names).await;
                 if outcome.is_err() {
-                    // Wait first: the next decision repeats the action immediately, and every
-                    // failure is logged.
+                    // Wait first: the next decision repeats the action immediately.
                     tokio::time::sleep(SLOTS_RETRY_DELAY).await;
                 }
                 Event::Slots(outcome.map_err(|error| error.to_string()))
@@ -244,25 +243,15 @@ impl Agent {
         upstream: Upstream,
         outcome: Result<SlotComparison, String>,
     ) {
-        match outcome {
-            Ok(found) => {
-                for name in found.safe.difference(&self.local.slot_copies.safe) {
-                    tracing::info!("logical slot {name} is ready for failover to this member");
-                }
-                self.local
-                    .record_slot_comparison(upstream, found, clock::now());
-                self.handled.slot_copies_error = None;
+        let step = "compare the copies of logical slots with the primary";
+        (self.context.node.findings).attempted(step, outcome.as_ref().err());
+        // After an error, safe copies remain safe, because the primary retains what they need.
+        if let Ok(found) = outcome {
+            for name in found.safe.difference(&self.local.slot_copies.safe) {
+                tracing::info!("logical slot {name} is ready for failover to this member");
             }
-            // Leave the slot copies unchanged. Safe ones remain safe, because the primary retains
-            // what they need.
-            Err(error) if self.handled.slot_copies_error.as_ref() != Some(&error) => {
-                tracing::warn!(
-                    error,
-                    "could not compare logical slot copies with the primary's slots"
-                );
-                self.handled.slot_copies_error = Some(error);
-            }
-            Err(_) => {}
+            self.local
+                .record_slot_comparison(upstream, found, clock::now());
         }
     }
 

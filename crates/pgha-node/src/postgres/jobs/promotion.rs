@@ -33,8 +33,6 @@ const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Standbys fetch a longer history file themselves. This is enough for 1,000 timelines.
-const HISTORY_BYTES_MAX: usize = 64 << 10;
 
 /// Ensures that the WAL receiver has stopped, then reads the data's position.
 pub(super) async fn detach_and_read_end(context: &JobContext) -> anyhow::Result<JobDone> {
@@ -227,9 +225,12 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     if let Ok(first_slot) = first_slot {
         let _ = first_slot.await;
     }
-    let history = blocking_io(|| timeline::history_text(&server.layout.data_dir, record.timeline));
+    let history = blocking_io(|| timeline::history_end(&server.layout.data_dir, record.timeline));
+    // Without it, the standbys fetch the file themselves.
+    let history = history.ok().flatten();
     let opened = Opened {
-        history: history.ok().filter(|text| text.len() <= HISTORY_BYTES_MAX),
+        history_prefix: history.as_ref().map_or(0, |it| it.prefix),
+        history: history.map(|it| it.text),
         epoch,
         timeline: record.timeline,
         fork_lsn: Some(promoted.fork_lsn),

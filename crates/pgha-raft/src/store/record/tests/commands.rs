@@ -29,7 +29,7 @@ fn a_command_of_each_kind_is_made() {
         .iter()
         .map(|command| format!("{:?}", discriminant(command)))
         .collect();
-    assert_eq!((made.len(), kinds.len()), (25, 25));
+    assert_eq!((made.len(), kinds.len()), (27, 27));
 }
 
 pub(super) fn any_command() -> impl Strategy<Value = Command> {
@@ -115,6 +115,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             fork_lsn: yes.then_some(lsn),
             fork_row_lsn: yes.then_some(lsn),
             history: None,
+            history_prefix: 0,
             steps,
         }),
         Some(Command::Opened(_)) => Command::Handover {
@@ -239,7 +240,14 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             epoch,
             value: yes.then(|| text.into()),
         },
-        Some(Command::LocalCommits { .. }) => return None,
+        Some(Command::LocalCommits { .. }) => Command::RaiseReplicationLimit(number as u32),
+        Some(Command::RaiseReplicationLimit(_)) => Command::Part(pgha_core::parts::Part {
+            digest: number,
+            number: number as usize,
+            count: number as usize,
+            text: Secret::new(text.into()),
+        }),
+        Some(Command::Part(_)) => return None,
     })
 }
 
