@@ -182,7 +182,7 @@ pub(super) async fn wait_synchronous(cluster: &Cluster) -> anyhow::Result<bool> 
     Ok(is_synchronous)
 }
 
-async fn check_no_loss(record: &Record, primary: &Target) -> anyhow::Result<()> {
+pub(super) async fn check_no_loss(record: &Record, primary: &Target) -> anyhow::Result<()> {
     let present = checker::read_rows(primary).await?;
     let keys = record.acknowledged().map(|row| (row.writer, row.number));
     let lost = keys.filter(|key| !present.contains(key)).count();

@@ -103,7 +103,7 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// Returns the CPU time of all members' processes, including those that have exited.
-fn total_cpu_time(cluster: &Cluster) -> Duration {
+pub(super) fn total_cpu_time(cluster: &Cluster) -> Duration {
     let processes = cluster.members.iter().flat_map(Member::processes);
     let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_exited_children(pid)?);
     processes.filter_map(|process| used(process.pid)).sum()

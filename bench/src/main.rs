@@ -5,6 +5,7 @@ mod demo;
 mod failover;
 mod figures;
 mod floor;
+mod growth;
 mod idle;
 mod pgbench;
 mod report;
@@ -13,6 +14,7 @@ mod soak;
 mod sync_modes;
 mod throughput;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -88,6 +90,12 @@ pub(crate) struct Plan {
     /// Only these rows.
     #[arg(long, value_delimiter = ',', value_parser = row_names())]
     pub only: Vec<String>,
+    /// What grows in the row `growth`; by default, everything in turn.
+    #[arg(long, value_delimiter = ',')]
+    pub grow: Vec<growth::Dimension>,
+    /// Divides the sizes of the row `growth`, for a quick trial.
+    #[arg(long, default_value_t = NonZeroUsize::MIN)]
+    pub shrink: NonZeroUsize,
     /// The systems of the comparison.
     #[arg(
         long,
@@ -138,7 +146,10 @@ impl Plan {
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let _priority = cpu_priority();
     let mut report = Report::begin(plan)?;
-    for row in plan.selected::<RowName>(|_| None) {
+    let mut rows = plan.selected::<RowName>(|_| None);
+    // It needs hours and a large disk, so it runs only by name.
+    rows.retain(|row| *row != RowName::Growth || !plan.only.is_empty());
+    for row in rows {
         eprintln!("measuring {row:?} ...");
         match report::measure(row, plan).await {
             Ok(figures) => figures.into_iter().for_each(|figure| report.add(figure)),

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::compare::{Comparison, Profile, readers, reconnect, standbys, tpcb};
 use crate::figures::{Better, Figure, Unit};
-use crate::{Plan, failover, floor, idle, scale, sync_modes, three_members, throughput};
+use crate::{Plan, failover, floor, growth, idle, scale, sync_modes, three_members, throughput};
 
 /// Everything measured in one run.
 #[derive(Debug, Serialize)]
@@ -140,7 +140,7 @@ impl Report {
     }
 }
 
-fn one_line(figure: &Figure) -> String {
+pub(super) fn one_line(figure: &Figure) -> String {
     let value = |value: Option<f64>| value.map_or_else(String::new, |v| show(figure.unit, v));
     format!(
         "{}: median {}, worst {}",
@@ -213,6 +213,8 @@ pub(crate) enum RowName {
     Held,
     /// Clusters of 3, 7 and 25 members.
     Scale,
+    /// Usual and large numbers of timelines, databases, tables, roles, slots, members and rows.
+    Growth,
     /// `sync.mode` beside plain PostgreSQL.
     Modes,
     /// Synchronous TPC-B through the read-write port, beside Patroni behind HAProxy.
@@ -245,6 +247,7 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         RowName::Throughput => return throughput::measure(plan.rounds).await,
         RowName::Connections => return idle::connections().await,
         RowName::Scale => return scale::measure(plan).await,
+        RowName::Growth => return growth::measure(plan).await,
         RowName::Modes => return sync_modes::measure(plan.rounds).await,
         RowName::SyncThroughput => return tpcb::measure(plan).await,
         RowName::SyncStandbys => return standbys::measure(plan).await,
@@ -273,6 +276,7 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         | RowName::Throughput
         | RowName::Connections
         | RowName::Scale
+        | RowName::Growth
         | RowName::Modes
         | RowName::SyncThroughput
         | RowName::SyncStandbys

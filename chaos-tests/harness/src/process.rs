@@ -210,6 +210,8 @@ pub struct Memory {
     pub resident: u64,
     /// Pages that only this process has.
     pub private: u64,
+    /// Pages that belong to no file: the heap and the stacks.
+    pub anonymous: u64,
     /// Pages that cannot be swapped out.
     pub locked: u64,
 }
@@ -228,6 +230,7 @@ pub fn memory(pid: i32) -> Option<Memory> {
     Some(Memory {
         resident: sum(&["Rss"]),
         private: sum(&["Private_Clean", "Private_Dirty"]),
+        anonymous: sum(&["Anonymous"]),
         locked: sum(&["Locked"]),
     })
 }
