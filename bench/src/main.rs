@@ -93,7 +93,7 @@ pub(crate) struct Plan {
     /// What grows in the row `growth`; by default, everything in turn.
     #[arg(long, value_delimiter = ',')]
     pub grow: Vec<growth::Dimension>,
-    /// Divides the sizes of the row `growth`, for a quick trial.
+    /// Divides the sizes and waits of the row `growth`, for a quick trial.
     #[arg(long, default_value_t = NonZeroUsize::MIN)]
     pub shrink: NonZeroUsize,
     /// The systems of the comparison.

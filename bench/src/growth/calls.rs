@@ -19,6 +19,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(1200);
 const ROUNDS: usize = 3;
 /// Rows before and after a change of primary.
 const ROWS: usize = 50;
+const LOCAL_COMMIT: &str =
+    "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'lost', '')";
 
 pub(super) async fn measure(subject: &mut Subject, add: &mut Sink<'_>) -> anyhow::Result<()> {
     let _writes = write(subject)?;
@@ -62,7 +64,7 @@ pub(super) async fn measure(subject: &mut Subject, add: &mut Sink<'_>) -> anyhow
     add(seconds("rewind", rewinds));
     add(seconds(
         "rolling restart",
-        vec![subject.ctl("restart --all --yes").await?],
+        vec![subject.ctl("restart --rolling --yes").await?],
     ));
     add(seconds("clone", vec![replace_member(subject).await?]));
     Ok(())
@@ -148,11 +150,11 @@ async fn end_change(subject: &mut Subject, client: Load, since: Duration) -> any
 async fn fail_over(subject: &mut Subject) -> anyhow::Result<(f64, f64)> {
     let (client, since) = begin_change(subject).await?;
     let old = subject.cluster.primary().await?;
+    let session = subject.cluster.direct(&old)?.connect(TIMEOUT).await?;
     let member = subject.cluster.member_mut(&old)?;
     let logged = member.log_text().len();
     process::signal_all(&member.backends("walsender"), Signal::SIGSTOP);
-    // The client's next commit stays on this host.
-    tokio::time::sleep(Duration::from_millis(30)).await;
+    session.client().batch_execute(LOCAL_COMMIT).await?;
     member.kill(Component::Node)?;
     let gap = end_change(subject, client, since).await?;
     let began = Instant::now();

@@ -20,7 +20,7 @@ const LOGINS: &str = "SELECT sum(sessions)::float8 FROM pg_stat_database";
 const CONNECTIONS: &str =
     "SELECT count(*)::float8 FROM pg_stat_activity WHERE application_name = 'pgha'";
 
-pub(super) async fn measure(subject: &mut Subject, add: &mut Sink<'_>) -> anyhow::Result<()> {
+pub(super) async fn measure(subject: &mut Subject, shrink: u32, add: &mut Sink<'_>) -> anyhow::Result<()> {
     let client = subject.client(&[], 1000)?;
     let cluster = &subject.cluster;
     let (mut sessions, mut sidecars) = (Vec::new(), Vec::new());
@@ -43,9 +43,9 @@ pub(super) async fn measure(subject: &mut Subject, add: &mut Sink<'_>) -> anyhow
         .map(|time| Ok(time.context("a sidecar is gone")?.as_secs_f64()))
         .collect()
     };
-    sleep(SETTLE_DELAY).await;
+    sleep(SETTLE_DELAY / shrink).await;
     let (began, logins, cpu) = (Instant::now(), on_each(LOGINS).await?, cpu_times()?);
-    sleep(MEASURE_DURATION).await;
+    sleep(MEASURE_DURATION / shrink).await;
     let rates = |before: Vec<f64>, after: Vec<f64>, unit: f64| {
         let each = before.into_iter().zip(after);
         Vec::from_iter(

@@ -78,7 +78,7 @@ pub(super) async fn measure(plan: &Plan) -> anyhow::Result<Vec<Figure>> {
             let measured = async {
                 grow::to(&mut subject, size, &mut add).await?;
                 let consumers = grow::consume(&subject)?;
-                idle::measure(&mut subject, &mut add).await?;
+                idle::measure(&mut subject, plan.shrink.get().try_into()?, &mut add).await?;
                 calls::measure(&mut subject, &mut add).await?;
                 drop(consumers);
                 anyhow::Ok(())
