@@ -20,7 +20,11 @@ const LOGINS: &str = "SELECT sum(sessions)::float8 FROM pg_stat_database";
 const CONNECTIONS: &str =
     "SELECT count(*)::float8 FROM pg_stat_activity WHERE application_name = 'pgha'";
 
-pub(super) async fn measure(subject: &mut Subject, shrink: u32, add: &mut Sink<'_>) -> anyhow::Result<()> {
+pub(super) async fn measure(
+    subject: &mut Subject,
+    shrink: u32,
+    add: &mut Sink<'_>,
+) -> anyhow::Result<()> {
     let client = subject.client(&[], 1000)?;
     let cluster = &subject.cluster;
     let (mut sessions, mut sidecars) = (Vec::new(), Vec::new());

@@ -204,7 +204,13 @@ impl CatalogSync {
                 .iter()
                 .map(|pair| pair.sequences.copy_values(&pair.own, &pair.shadow));
             try_join_all(each).await?;
-        } else if let Some(request) = worker.work_dir.state().upgrade.and_then(|it| it.comparison) {
+        } else if let Some(request) = worker
+            .work_dir
+            .state()
+            .upgrade
+            .clone()
+            .and_then(|it| it.comparison)
+        {
             report.log();
             worker.set_verdict(request, false, &report.verdict());
         }

@@ -81,7 +81,8 @@ async fn clone_data(
     role: &ShadowRole,
 ) -> anyhow::Result<Shadow> {
     let (work_dir, on_progress) = (worker.work_dir, |text| worker.set_progress(text));
-    let own = work_dir.state().members.remove(&work_dir.node.config.name);
+    let state = work_dir.state();
+    let own = state.members.get(&work_dir.node.config.name);
     if own.is_some_and(|own| own.tags.apply_delay_ms > 0 || own.tags.stopped) {
         let binaries = work_dir.server.installation();
         standby::clone_through_tunnel(worker, tunnel, &binaries, &work_dir.clone_directory())

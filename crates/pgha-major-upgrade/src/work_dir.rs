@@ -87,7 +87,7 @@ impl<'a> WorkDir<'a> {
         })
     }
 
-    pub(crate) fn state(&self) -> ClusterState {
+    pub(crate) fn state(&self) -> Arc<ClusterState> {
         self.joined.raft.state().borrow().state.clone()
     }
 

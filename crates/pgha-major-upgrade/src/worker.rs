@@ -146,12 +146,12 @@ impl<'a> Worker<'a> {
 
     /// A rollback may add to the differences that were accepted when this worker started.
     pub(crate) fn accepted(&self) -> AcceptedDifferences {
-        let upgrade = self.work_dir.state().upgrade;
+        let upgrade = self.work_dir.state().upgrade.clone();
         upgrade.map(|it| it.accepted).unwrap_or_default()
     }
 
     pub(crate) fn is_verified(&self) -> bool {
-        let upgrade = self.work_dir.state().upgrade;
+        let upgrade = self.work_dir.state().upgrade.clone();
         upgrade.is_some_and(|it| it.is_verified(&self.report.lock()))
     }
 

@@ -20,8 +20,8 @@ use crate::types::{
 /// The replicated state after some entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StateView {
-    /// The state itself.
-    pub state: ClusterState,
+    /// The state itself. It grows with the cluster's age, so tasks share it.
+    pub state: Arc<ClusterState>,
     /// The last entry that was applied to it; `None` before the first one.
     pub applied: Option<v1::LogId>,
     /// The membership entry that was applied last, which is committed.
@@ -96,7 +96,7 @@ impl StateMachine {
 
     fn publish(&self) {
         self.view.send_replace(Arc::new(StateView {
-            state: self.state.clone(),
+            state: Arc::new(self.state.clone()),
             applied: self.applied.as_ref().map(log_id_to_proto),
             membership: self.membership.log_id().as_ref().map(log_id_to_proto),
             voters: voter_sets(self.membership.membership()),

@@ -81,7 +81,7 @@ impl MemberService {
             return;
         };
         let state = joined.raft.state().borrow().state.clone();
-        for (name, member) in state.members {
+        for (name, member) in state.members.clone() {
             if name == self.context.node.config.name || name.as_str() == request.holder {
                 continue;
             }

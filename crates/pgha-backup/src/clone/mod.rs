@@ -151,7 +151,7 @@ struct Cloner<'a> {
 }
 
 impl Cloner<'_> {
-    fn state(&self) -> ClusterState {
+    fn state(&self) -> Arc<ClusterState> {
         self.job.applied.borrow().state.clone()
     }
 

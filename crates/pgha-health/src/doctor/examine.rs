@@ -39,7 +39,7 @@ pub async fn all_members(
     let Some(joined) = monitor.node.joined() else {
         return BTreeMap::new();
     };
-    let state = joined.raft.state().borrow().state.clone();
+    let state = &joined.raft.state().borrow().state.clone();
     let reports = joined.latest_reports();
     let data = |(_, member): &(&MemberName, &Member)| member.kind == MemberKind::Data;
     let members = state.members.iter().filter(data);
@@ -96,7 +96,7 @@ pub async fn examine_local(
     let (Some(joined), Some(server)) = (monitor.node.joined(), &monitor.node.server) else {
         return v1::ExamineReply::default();
     };
-    let mut state = joined.raft.state().borrow().state.clone();
+    let mut state = pgha_core::ClusterState::clone(&joined.raft.state().borrow().state);
     let current = server.parameters(&state);
     let Some(changed) = changed else {
         monitor.checks.binaries_due.notify_one();

@@ -60,7 +60,7 @@ mod tests {
 
     fn view(opened: bool) -> Arc<StateView> {
         let mut view = StateView::default();
-        view.state.phase = promotion(opened);
+        Arc::make_mut(&mut view.state).phase = promotion(opened);
         Arc::new(view)
     }
 
@@ -99,7 +99,7 @@ mod tests {
     async fn a_standby_that_every_commit_needs_starts_at_once() {
         let set = SyncSet::new(vec!["n1".into()], 1, Method::Quorum).unwrap();
         let mut view = Arc::unwrap_or_clone(view(false));
-        view.state.synchronous = Some(Synchronous {
+        Arc::make_mut(&mut view.state).synchronous = Some(Synchronous {
             index: 7,
             in_force: InForce::settled(set),
             is_guaranteed: true,

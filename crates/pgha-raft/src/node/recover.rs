@@ -97,7 +97,7 @@ impl RaftNode {
 /// not be reused.
 fn replay_whole_log(core: &Core) -> ClusterState {
     let view = core.state.borrow().clone();
-    let mut state = view.state.clone();
+    let mut state = ClusterState::clone(&view.state);
     let (_, last) = core.store.log_bounds();
     let first = view.applied.map_or(0, |applied| applied.index + 1);
     let end = last.map_or(0, |last| last.index);

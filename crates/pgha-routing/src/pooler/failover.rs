@@ -97,7 +97,11 @@ mod tests {
             kind: Some(StartKind::Promotion),
             ..JournalEntry::new(Epoch(2), Cause::Switchover, String::new())
         };
-        set_state.send_modify(|view| Arc::make_mut(view).state.journal.push(switchover));
+        set_state.send_modify(|view| {
+            Arc::make_mut(&mut Arc::make_mut(view).state)
+                .journal
+                .push(switchover)
+        });
         assert_eq!((&mut loss).now_or_never(), None);
 
         let cut_off = Instant::now();

@@ -28,7 +28,7 @@ pub(super) use sizes::sizes;
 pub(super) async fn current(
     joined: &Joined,
     expected: Option<u64>,
-) -> Result<ClusterState, Status> {
+) -> Result<Arc<ClusterState>, Status> {
     let mut view = joined.raft.state().borrow().clone();
     if expected.is_some_and(|expected| expected > view.state.settings.version) {
         // Another member has shown a version that this one has not applied yet.

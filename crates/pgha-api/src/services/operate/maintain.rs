@@ -230,7 +230,7 @@ impl LocalMember {
     }
 
     /// Runs the task to its end, even if the client stops waiting after `limit`.
-    async fn run(self, task: Task, what: What, state: ClusterState, limit: Duration) {
+    async fn run(self, task: Task, what: What, state: Arc<ClusterState>, limit: Duration) {
         let sender = self.sender.clone();
         let work = async {
             match what {
@@ -250,7 +250,7 @@ impl LocalMember {
         }
     }
 
-    async fn reload(self, state: ClusterState) -> Result<String, String> {
+    async fn reload(self, state: Arc<ClusterState>) -> Result<String, String> {
         let (before, name) = (self.published.borrow().reloads, self.name().clone());
         let pending = pgha_node::reload::reload(&self.context.node).await;
         let text = self.await_reload(before, state).await?;
@@ -261,7 +261,11 @@ impl LocalMember {
     }
 
     /// Waits until PostgreSQL has read its files.
-    async fn await_reload(mut self, before: u64, state: ClusterState) -> Result<String, String> {
+    async fn await_reload(
+        mut self,
+        before: u64,
+        state: Arc<ClusterState>,
+    ) -> Result<String, String> {
         let is_read = |now: &Arc<Published>| now.reloads > before && !now.is_reloading;
         let read = timeout(RELOAD_TIMEOUT, self.published.wait_for(is_read)).await;
         let state_now = read

@@ -51,7 +51,7 @@ pub type RepositoryClone =
 pub struct JobContext {
     pub worker: Worker,
     /// The state when the job began.
-    pub state: ClusterState,
+    pub state: Arc<ClusterState>,
     /// The current state. A clone can take hours.
     pub applied: watch::Receiver<Arc<StateView>>,
     /// Shows whether the gate is open.
