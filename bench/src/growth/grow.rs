@@ -161,17 +161,20 @@ async fn restart_for_limits(subject: &Subject) -> anyhow::Result<()> {
     subject.ctl("restart --pending --yes").await.map(drop)
 }
 
-/// Waits until every member has this many logical slots.
+/// Waits until both replicas have this many slot copies that a failover would keep.
 pub(super) async fn await_slots(subject: &Subject, count: usize) -> anyhow::Result<()> {
-    let sql =
-        format!("SELECT count(*) = {count} FROM pg_replication_slots WHERE slot_type = 'logical'");
-    for name in subject.cluster.names() {
-        let server = subject.cluster.direct(&name)?;
-        wait::until("the copies of the slots", TIMEOUT, || async {
-            anyhow::ensure!(server.value::<bool>(&sql).await?, "{name} lacks some");
-            Ok(())
-        })
-        .await?;
+    let status = subject.cluster.wait_healthy(TIMEOUT).await?;
+    let following = format!("pgha_t{}_", status.timeline.context("no timeline")?);
+    let members = subject.cluster.members.iter();
+    for member in members.filter(|it| Some(&it.name) != status.primary.as_ref()) {
+        // Each primary and each start of the sidecar invalidates the copies.
+        let is_ready = || {
+            let log = member.log_text();
+            let recent = log.rsplit("the sidecar is up").next();
+            let recent = recent.and_then(|it| it.split_once(&following));
+            recent.is_some_and(|(_, it)| it.matches("is ready for failover").count() >= count)
+        };
+        wait::until_true("the copies of the slots", TIMEOUT, is_ready).await?;
     }
     Ok(())
 }

@@ -247,11 +247,13 @@ impl Agent {
         (self.context.node.findings).attempted(step, outcome.as_ref().err());
         // After an error, safe copies remain safe, because the primary retains what they need.
         if let Ok(found) = outcome {
-            for name in found.safe.difference(&self.local.slot_copies.safe) {
-                tracing::info!("logical slot {name} is ready for failover to this member");
-            }
+            // A comparison with a former primary does not count.
+            let before = self.local.slot_copies.safe.clone();
             self.local
                 .record_slot_comparison(upstream, found, clock::now());
+            for name in self.local.slot_copies.safe.difference(&before) {
+                tracing::info!("logical slot {name} is ready for failover to this member");
+            }
         }
     }
 
