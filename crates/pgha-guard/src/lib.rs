@@ -33,8 +33,8 @@ pub use message::{
 };
 pub use process::LivingProcess;
 pub use process_settings::{
-    forbid_core_dumps, ignore_reexec_signal, request_low_latency, restore_core_dumps,
-    return_large_blocks,
+    forbid_core_dumps, ignore_reexec_signal, limit_allocator, request_low_latency,
+    restore_core_dumps,
 };
 pub use take_over::{CallError, Retire, SOCKET, TakeOver, TakenOver, take_over};
 pub use tree::{GuardLock, LockError, become_subreaper, lock_path_beside};

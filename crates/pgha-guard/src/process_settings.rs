@@ -59,14 +59,16 @@ fn attributes() -> io::Result<libc::sched_attr> {
     Ok(found)
 }
 
-/// Makes `free` return large blocks to the kernel. By default, glibc retains them per thread once
-/// it has seen one: after one scrub, a sidecar held 5 MiB of unused memory.
+/// Keeps glibc from retaining unused memory. By default, each thread gets an arena that stays at its
+/// peak size: after 300 changes of primary, the arenas held 28 MiB for 9 MiB of data.
 #[allow(unsafe_code)]
-pub fn return_large_blocks() {
-    // glibc starts with this value, and stops raising it once it is set.
+pub fn limit_allocator() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the arguments are plain integers, and the allocator takes its own lock.
     unsafe {
+        // The threads rarely run at once, and the ports relay without allocating.
+        libc::mallopt(libc::M_ARENA_MAX, 2);
+        // `free` returns larger blocks to the kernel. glibc raises this value unless it is set.
         libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
     }
 }

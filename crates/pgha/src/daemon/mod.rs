@@ -55,7 +55,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
         std::process::abort();
     }));
     pgha_proxy::raise_file_limit();
-    pgha_guard::return_large_blocks();
+    pgha_guard::limit_allocator();
     pgha_runtime::resident::keep();
     // One worker: it is idle nearly all the time, and a second one only means that each message
     // wakes two threads. Leases, ports and disk have threads of their own.

@@ -334,7 +334,7 @@ async fn reload_is_delayed_on_opening_and_immediate_on_closing() {
     rig.agent.me.name = "n2".into();
     rig.agent.handled.parameters = 1;
     let mut view = StateView::default();
-    Arc::make_mut(&mut view.state).phase = promotion(true);
+    std::sync::Arc::make_mut(&mut view.state).phase = promotion(true);
     rig.agent.apply_settings(&view);
     assert!(
         rig.agent.handled.opening_reload_pending,
