@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use pgha_core::Lsn;
+use pgha_core::membership::VOTERS_MAX;
 use serde::{Deserialize, Deserializer};
 
 /// The output of `pgha-ctl status`.
@@ -104,8 +105,9 @@ impl Status {
     /// and all others streaming.
     pub fn unhealthy_reason(&self, names: &BTreeSet<String>) -> Option<String> {
         let voters: BTreeSet<String> = self.raft.voters.iter().cloned().collect();
+        let is_complete = voters.is_subset(names) && voters.len() == names.len().min(VOTERS_MAX);
         self.unhealthy_reason_among(names)
-            .or_else(|| (voters != *names).then(|| format!("voters are {voters:?}, not {names:?}")))
+            .or_else(|| (!is_complete).then(|| format!("voters are {voters:?}, not {names:?}")))
     }
 
     /// Returns true if the cluster is synchronous, and a replica is not a synchronous standby.

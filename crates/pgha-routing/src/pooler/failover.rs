@@ -100,7 +100,7 @@ mod tests {
         set_state.send_modify(|view| {
             Arc::make_mut(&mut Arc::make_mut(view).state)
                 .journal
-                .push(switchover)
+                .push(switchover);
         });
         assert_eq!((&mut loss).now_or_never(), None);
 
