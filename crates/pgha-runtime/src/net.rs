@@ -5,6 +5,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use socket2::SockRef;
+use tokio::net::TcpSocket;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -64,14 +66,20 @@ fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint.connect_timeout(CONNECT_TIMEOUT))
 }
 
-/// Opens `count` TCP connections to `address` at once, closes them, and returns how many failed.
+/// Begins `count` TCP connections to `address` at once, and returns how many failed.
 /// `None` if the name does not resolve, which says nothing about the host.
 pub async fn failed_connections(address: &str, count: usize, within: Duration) -> Option<usize> {
     let resolved = Vec::from_iter(tokio::net::lookup_host(address).await.ok()?);
     let attempts = std::iter::repeat_n(resolved, count).map(|resolved| async move {
-        let connected =
-            tokio::time::timeout(within, tokio::net::TcpStream::connect(&resolved[..])).await;
-        usize::from(!matches!(connected, Ok(Ok(_))))
+        let any_answers = async {
+            for address in resolved {
+                if half_open(address).await.is_ok() {
+                    return true;
+                }
+            }
+            false
+        };
+        usize::from(tokio::time::timeout(within, any_answers).await != Ok(true))
     });
     Some(
         tokio::task::JoinSet::from_iter(attempts)
@@ -80,6 +88,18 @@ pub async fn failed_connections(address: &str, count: usize, within: Duration) -
             .into_iter()
             .sum(),
     )
+}
+
+/// Waits for the peer's SYN-ACK, and answers it with a reset, so that the listener never accepts the
+/// connection. PostgreSQL would fork a backend for it.
+async fn half_open(address: SocketAddr) -> io::Result<()> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    SockRef::from(&socket).set_tcp_quickack(false)?;
+    socket.set_zero_linger()?;
+    socket.connect(address).await.map(drop)
 }
 
 /// Whether the connection was refused. Unlike a timeout, that proves that the process is gone.
@@ -94,4 +114,26 @@ pub fn is_refused(error: &(dyn Error + 'static)) -> bool {
         cause = error.source();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_test_connection_is_not_accepted() {
+        const TESTS: usize = 20;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let test = || failed_connections(&address, 1, Duration::from_secs(10));
+        for _ in 0..TESTS {
+            assert_eq!(test().await, Some(0));
+        }
+        // The kernel completes the handshake if this process stalls for 200 ms.
+        let accepted = listener.incoming().map_while(Result::ok).count();
+        assert!(accepted < TESTS / 2, "{accepted} were accepted");
+        let closed = failed_connections("127.0.0.1:0", 2, Duration::from_secs(10));
+        assert_eq!(closed.await, Some(2));
+    }
 }
