@@ -11,7 +11,7 @@ self=$(readlink -f "$0")
 . "$(dirname "$self")/progress.sh"
 
 purpose=${1:-test}
-rust_min=1.90.0
+rust_min=1.100.0
 patroni=${PGHA_PATRONI:-$(dirname "$self")/../target/patroni}
 policy=/usr/sbin/policy-rc.d
 policy_mark='# Written by pgha while it installs packages; may be removed.'

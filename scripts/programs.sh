@@ -12,8 +12,6 @@ cd "$(dirname "$0")/.."
 kind=${1:+-static}
 triple=$machine-unknown-linux-gnu
 tools=$machine-linux-gnu
-# The newest Rust for which conda-forge has the standard library of other processors.
-conda_rust=1.94.0
 
 # Unpacks Debian's libraries for that processor. Installed, they would have to match the versions of this machine's own.
 fetch_libraries() {
@@ -32,28 +30,13 @@ fetch_libraries() {
     rm -rf "$new"
 }
 
-find_rust() {
-    [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
-    local rust=$target/rust-$ARCH
-    if [ ! -x "$rust/bin/rustc" ]; then
-        rustup target add "$triple" && return
-        command -v micromamba >/dev/null || {
-            echo "programs: Rust has no standard library for $triple here: \`rustup target add $triple\` installs it" >&2
-            exit 1
-        }
-        echo "programs: fetching Rust $conda_rust for $ARCH from conda-forge"
-        micromamba create --yes --quiet --prefix "$rust" --channel conda-forge "rust=$conda_rust" "rust-std-$triple=$conda_rust"
-    fi
-    export RUSTC=$rust/bin/rustc
-}
-
 scripts/install.sh build
 # Messages of a panic name source files, and where this machine keeps them concerns no user.
 flags=("--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo" "--remap-path-prefix=$target=target" -C strip=symbols)
 if is_foreign; then
     scripts/install.sh cross
     fetch_libraries
-    find_rust
+    [ -d "$(rustc --print target-libdir --target "$triple")" ] || rustup target add "$triple"
     flags+=(-C "linker=$tools-gcc")
     export OPENSSL_LIB_DIR=$sysroot/usr/lib/$tools OPENSSL_INCLUDE_DIR=$sysroot/usr/include
 fi

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests make network namespaces and mount small disks. New loop devices appear only in the host's /dev.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -32,12 +32,3 @@ jobs:
       - if: github.ref_type == 'tag'
         uses: actions/upload-pages-artifact@v4
         with: {path: target/site}
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    container: rust:1.90-bookworm
-    steps:
-      - uses: actions/checkout@v5
-        with: {persist-credentials: false}
-      - run: cargo check --workspace --all-targets --locked

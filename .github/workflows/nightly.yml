@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests make network namespaces and mount small disks. New loop devices appear only in the host's /dev.
       options: --privileged --init --volume /dev:/dev
     strategy:

@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # The programs run on every system whose C library is not much older than this one's.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     strategy:
       matrix:
         arch: [amd64, arm64]

@@ -8,7 +8,7 @@ use pgha_harness::continuity::Continuity;
 use pgha_harness::hiccup::{Hiccup, Hosts};
 use pgha_harness::{Cluster, ClusterOptions, pgbench};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::failover::wait_synchronous;
 use crate::pgbench::Pgbench;

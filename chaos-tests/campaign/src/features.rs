@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 
 /// A property of the cluster or of its clients. At most one synchronous mode applies at the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -72,7 +72,7 @@ impl fmt::Display for Feature {
 pub(crate) struct Features(pub(crate) BTreeSet<Feature>);
 
 impl Features {
-    pub(crate) fn draw(seed: u64, rng: &mut impl Rng) -> Self {
+    pub(crate) fn draw(seed: u64, rng: &mut impl RngExt) -> Self {
         let mode = draw_sync_mode(rng);
         // Without the generator, so that the other seeds keep their plans.
         let by_seed = [
@@ -133,7 +133,7 @@ impl Features {
     }
 }
 
-pub(crate) fn draw_sync_mode(rng: &mut impl Rng) -> Feature {
+pub(crate) fn draw_sync_mode(rng: &mut impl RngExt) -> Feature {
     SYNC_MODES[rng.random_range(0..SYNC_MODES.len())]
 }
 

@@ -1,7 +1,6 @@
 //! Watches a cluster during the actions, as its service manager and its monitoring would.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -54,7 +53,7 @@ impl Reported {
         Ok(())
     }
 
-    pub(crate) async fn poll(&mut self, world: &World<'_>) -> Infallible {
+    pub(crate) async fn poll(&mut self, world: &World<'_>) -> ! {
         let clock = world.journal.clock;
         loop {
             for _ in 0..POLLS_PER_REFRESH {
@@ -73,7 +72,7 @@ impl Reported {
 }
 
 /// Runs `doctor` on each member in turn, so that an oracle can check what it claims.
-pub(crate) async fn poll_doctor(world: &World<'_>) -> Infallible {
+pub(crate) async fn poll_doctor(world: &World<'_>) -> ! {
     loop {
         let _repeated_later = world.operator().current_findings().await;
         sleep(DOCTOR_INTERVAL).await;
@@ -81,7 +80,7 @@ pub(crate) async fn poll_doctor(world: &World<'_>) -> Infallible {
 }
 
 /// Collects the recovery windows that pgha advertises.
-pub(crate) async fn poll_windows(world: &World<'_>) -> Infallible {
+pub(crate) async fn poll_windows(world: &World<'_>) -> ! {
     loop {
         sleep(WINDOWS_INTERVAL).await;
         if world.features.has(Feature::Backups) {
@@ -91,7 +90,7 @@ pub(crate) async fn poll_windows(world: &World<'_>) -> Infallible {
 }
 
 /// Reports and restarts a sidecar that exited although no fault has claimed its host.
-pub(crate) async fn supervise(world: &World<'_>) -> Infallible {
+pub(crate) async fn supervise(world: &World<'_>) -> ! {
     loop {
         for host in world
             .hosts

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use pgha_harness::process::run_ok;
 use pgha_harness::sql::Target;
 use pgha_harness::wait;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::Value;
 
@@ -140,7 +140,7 @@ pub(crate) async fn check_still_restorable(
 pub(crate) async fn restore_random_time<'a>(
     world: &'a World<'_>,
     present: &Rows,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Result<Restored<'a>> {
     // A backup from before the setup lacks the table.
     let first_commit = world.commit_times.borrow().values().map(|it| it.from).min();

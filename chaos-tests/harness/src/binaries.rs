@@ -68,14 +68,14 @@ impl Binaries {
     }
 }
 
-/// `target/debug` of `target/debug/deps/test-0123` and of `target/debug/pgha-bench`.
+/// `target/debug` of `target/debug/build/PACKAGE/HASH/out/TEST` and of `target/debug/pgha-bench`.
 fn build_directory(executable: &Path) -> &Path {
     let parent = executable.parent().unwrap_or(executable);
-    if parent.ends_with("deps") {
-        parent.parent().unwrap_or(parent)
-    } else {
-        parent
-    }
+    let of_test = parent
+        .ancestors()
+        .nth(4)
+        .filter(|_| parent.ends_with("out"));
+    of_test.unwrap_or(parent)
 }
 
 /// Fails if a binary is older than one of the sources in cargo's dep-info file: testing a stale
@@ -133,9 +133,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn build_directory_is_above_deps() {
+    fn build_directory_is_found_for_tests_and_programs() {
         let of = |path| build_directory(Path::new(path)).to_owned();
-        assert_eq!(of("/t/debug/deps/formation-1f"), Path::new("/t/debug"));
+        assert_eq!(
+            of("/t/debug/build/p/1f/out/formation-1f"),
+            Path::new("/t/debug")
+        );
         assert_eq!(of("/t/release/pgha-bench"), Path::new("/t/release"));
     }
 

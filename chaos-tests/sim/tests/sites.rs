@@ -12,7 +12,7 @@ use pgha_sim::model::Shape;
 use pgha_sim::time::SECOND;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The site of each data member. The witness is in `c`.
 const LAYOUTS: [&str; 3] = ["aab", "aabb", "aaabb"];

@@ -12,7 +12,7 @@ use pgha_harness::plain::PlainPostgres;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpSocket;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};

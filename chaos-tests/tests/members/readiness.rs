@@ -19,7 +19,7 @@ const HOLD_STREAMS: &str = "DO $$ BEGIN EXECUTE (SELECT format('COPY (SELECT WHE
      'kill -STOP ' || string_agg(pid::text, ' ')) FROM pg_stat_replication); END $$";
 
 /// An application that reconnects whenever its session ends.
-async fn reconnect_loop(port: &Target) -> std::convert::Infallible {
+async fn reconnect_loop(port: &Target) -> ! {
     loop {
         if let Ok(session) = port.connect(TIMEOUT).await {
             let _ended = session

@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::libc;
 use nix::sys::socket::LinkAddr;
-use rtnetlink::Handle;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
+use rtnetlink::{AddressMessageBuilder, Handle};
 
 use crate::{Error, LIFETIME};
 
@@ -62,7 +62,7 @@ impl Kernel {
 
     pub(crate) async fn addresses(&self) -> Result<Addresses, Error> {
         let what = "could not read this host's addresses";
-        let listed = self.0.address().get().execute().try_collect();
+        let listed = self.0.address().dump().execute().try_collect();
         let messages = listed.await.map_err(kernel_error(what))?;
         let interfaces = getifaddrs().map_err(|errno| Error::Kernel {
             what,
@@ -84,19 +84,13 @@ impl Kernel {
     /// deprecated from the start, because outgoing connections would otherwise use it as their
     /// source and break when it moves.
     pub(crate) async fn set(&self, ip: IpAddr, link: &Link) -> Result<(), Error> {
-        let mut request = self
-            .0
-            .address()
-            .add(link.index, ip, host_prefix_len(ip))
-            .replace();
-        let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = lifetime_seconds();
-        let attributes = &mut request.message_mut().attributes;
-        attributes.push(AddressAttribute::CacheInfo(lifetime));
-        attributes.push(AddressAttribute::Flags(
-            AddressFlags::Nodad | AddressFlags::Noprefixroute,
-        ));
         let what = "could not add the address to the interface";
+        let message = AddressMessageBuilder::<IpAddr>::new()
+            .ifindex(link.index)
+            .address(ip, host_prefix_len(ip))
+            .lifetimes(0, lifetime_seconds())
+            .flags(AddressFlags::NoDad | AddressFlags::NoPrefixRoute);
+        let request = self.0.address().replace(message.build());
         request.execute().await.map_err(kernel_error(what))
     }
 
@@ -108,7 +102,7 @@ impl Kernel {
             match self.0.address().del(message).execute().await {
                 // The address has already expired.
                 Err(rtnetlink::Error::NetlinkError(error))
-                    if error.raw_code().abs() == libc::EADDRNOTAVAIL => {}
+                    if error.code.abs() == libc::EADDRNOTAVAIL => {}
                 outcome => outcome.map_err(kernel_error("could not remove the address"))?,
             }
         }

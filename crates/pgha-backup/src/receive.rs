@@ -158,7 +158,7 @@ fn remove_old_segments(directory: &Path, days: u32) {
     let written = |file: fs::DirEntry| {
         let name = file.file_name().into_string().ok()?;
         let is_segment = name.len() == 24 && name.bytes().all(|it| it.is_ascii_hexdigit());
-        Some((file.metadata().ok()?.modified().ok()?, file.path())).filter(|_| is_segment)
+        is_segment.then_some((file.metadata().ok()?.modified().ok()?, file.path()))
     };
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
     let segments: Vec<_> = files.filter_map(written).collect();

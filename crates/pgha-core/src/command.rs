@@ -376,6 +376,12 @@ pub struct Opened {
     pub steps: Vec<TimedStep>,
 }
 
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
 impl Command {
     /// The Revoke that this command carries, if any.
     pub fn revoke(&self) -> Option<&Revoke> {

@@ -133,7 +133,8 @@ fn add_checksums(dir: &Path, root: &Path, sums: &mut BTreeMap<String, String>) {
         } else {
             let name = path.strip_prefix(root).expect("below the root");
             let sum = Sha256::digest(fs::read(&path).expect("a fixture"));
-            sums.insert(name.display().to_string(), format!("{sum:x}"));
+            let digits = sum.iter().map(|byte| format!("{byte:02x}"));
+            sums.insert(name.display().to_string(), digits.collect());
         }
     }
 }

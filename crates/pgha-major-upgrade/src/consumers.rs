@@ -38,11 +38,7 @@ impl ConsumerCache {
     }
 
     /// Polls frequently while the primary may stop, because its slots cannot be read afterwards.
-    pub(crate) async fn poll_during_cutover(
-        &self,
-        worker: &Worker<'_>,
-        tunnel: &Tunnel,
-    ) -> std::convert::Infallible {
+    pub(crate) async fn poll_during_cutover(&self, worker: &Worker<'_>, tunnel: &Tunnel) -> ! {
         loop {
             worker
                 .wait_for(|state| state.cutover_in_progress().map(drop))

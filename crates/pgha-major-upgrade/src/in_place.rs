@@ -3,7 +3,6 @@
 //! `pg_upgrade` on its shadow, and the others reproduce the result from its [`catalog_archive`].
 //! The live data stays untouched, and resumes service if the upgrade fails.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -173,7 +172,7 @@ async fn follow(
     worker: &Worker<'_>,
     (shadow, session): (&mut Shadow, Session),
     binaries: &Installation,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<!> {
     let (subscriber, began) = (&worker.upgrade.subscriber, Instant::now());
     worker.set_progress(format!("waiting for pg_upgrade on {subscriber}"));
     while worker

@@ -1,7 +1,6 @@
 //! A shadow instance that is a physical standby of the subscriber's, so that the other version has
 //! replicas right from the cutover.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -141,7 +140,7 @@ pub(crate) async fn watch(
     (tunnel, source): (&Tunnel, &mut Session),
     shadow: &mut Shadow,
     session: &Session,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<!> {
     let (mut prepared, mut moved) = (None, (Lsn::ZERO, Instant::now()));
     loop {
         let handover = handover(&worker.work_dir.state());
@@ -192,7 +191,7 @@ pub(crate) async fn watch(
 pub(crate) async fn report_final_position(
     worker: &Worker<'_>,
     session: &Session,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<!> {
     loop {
         sleep(CUTOVER_POLL_INTERVAL).await;
         // The subscriber sends its last WAL before it stops, and stops before it reports the

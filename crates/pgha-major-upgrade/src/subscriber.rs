@@ -1,6 +1,5 @@
 //! The subscriber: the shadow instance that applies the primary's changes by logical replication.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -428,7 +427,7 @@ impl<'a> Subscriber<'a> {
         primary: Session,
         shadow: &mut Shadow,
         catalog_sync: &Mutex<CatalogSync>,
-    ) -> anyhow::Result<Infallible> {
+    ) -> anyhow::Result<!> {
         let (worker, slots) = (self.worker, self.slots());
         let (mut primary, mut prepared, mut next_sync) = (primary, None, Instant::now());
         let (mut lsn_map, mut needs_skip) = (LsnMap::default(), false);

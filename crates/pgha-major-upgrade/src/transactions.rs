@@ -1,6 +1,5 @@
 //! Bounds the steps that wait for the primary's open transactions.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -28,11 +27,7 @@ pub(crate) async fn wait_for_transactions<T>(
     }
 }
 
-async fn watch(
-    primary: &Session,
-    limit: Duration,
-    progress: &ProgressFn<'_>,
-) -> anyhow::Result<Infallible> {
+async fn watch(primary: &Session, limit: Duration, progress: &ProgressFn<'_>) -> anyhow::Result<!> {
     let began = Instant::now();
     sleep(POLL_INTERVAL).await;
     // The step may keep the given session busy.

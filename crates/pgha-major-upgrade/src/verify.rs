@@ -1,7 +1,6 @@
 //! Compares the subscriber's shadow instance with the primary: before a cutover, on request, and
 //! while it is the rollback path.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use pgha_core::major_upgrade::{ComparisonRequest, RowCheck};
@@ -38,7 +37,7 @@ pub(crate) struct Verifier<'a> {
 
 impl Verifier<'_> {
     /// Runs one comparison at a time, for as long as the shadow follows.
-    pub(crate) async fn serve(&self) -> Infallible {
+    pub(crate) async fn serve(&self) -> ! {
         let (worker, (sender, mut commands)) = (self.worker, mpsc::channel(1));
         COMPARISONS.send_replace(Some(sender));
         loop {

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::crypto::ring::default_provider;
 use serde_json::Value;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
@@ -127,7 +126,7 @@ impl Hook {
         }
         let tls = TlsConfig::builder()
             .provider(TlsProvider::Rustls)
-            .unversioned_rustls_crypto_provider(Arc::new(default_provider()))
+            .unversioned_rustls_crypto_provider(Arc::new(pgha_tls::crypto_provider()))
             .root_certs(roots())
             .build();
         Ok(config.tls_config(tls).build().into())

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use croner::Cron;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::info::{Backup, Kind};
 
@@ -21,7 +21,7 @@ impl CronSchedule {
     /// The next occurrence after `since`, both in Unix seconds.
     pub fn next_after(&self, since: i64) -> Option<i64> {
         let since = Timestamp::from_second(since).ok()?;
-        let since = Zoned::new(since, TimeZone::system());
+        let since = ZonedDateTime::new(since, TimeZone::system());
         let next = self
             .cron
             .as_ref()?

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::{Timestamp, Zoned, civil};
+use jiff::{Timestamp, ZonedDateTime, civil};
 use pgha_core::Lsn;
 
 /// Where recovery stops.
@@ -30,7 +30,7 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::read(text.trim(), &Zoned::now())
+        Self::read(text.trim(), &ZonedDateTime::now())
     }
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for Target {
 }
 
 impl Target {
-    fn read(text: &str, now: &Zoned) -> Result<Self, String> {
+    fn read(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
         if text == "latest" {
             return Ok(Self::Latest);
         }
@@ -90,9 +90,15 @@ fn is_label(text: &str) -> bool {
 
 /// Parses a time with an offset, or in the host's time zone. A bare time of day means its latest
 /// occurrence.
-fn parse_time(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let with_offset: Option<Timestamp> = text.parse().ok();
-    let local = |at: civil::DateTime| Some(at.to_zoned(now.time_zone().clone()).ok()?.timestamp());
+    let local = |at: civil::DateTime| {
+        Some(
+            at.to_zoned_datetime(now.time_zone().clone())
+                .ok()?
+                .timestamp(),
+        )
+    };
     let of_day = || {
         let time: civil::Time = text.parse().ok()?;
         let today = local(now.date().to_datetime(time))?;
@@ -132,7 +138,7 @@ mod tests {
 
     #[test]
     fn times_default_to_the_local_time_zone() {
-        let now: Zoned = "2026-12-24T20:00[Europe/Zurich]".parse().expect("a time");
+        let now: ZonedDateTime = "2026-12-24T20:00[Europe/Zurich]".parse().expect("a time");
         for (text, utc) in [
             ("2026-12-24T18:00:00Z", "2026-12-24T18:00:00Z"),
             ("2026-12-24 19:00:00.5+01", "2026-12-24T18:00:00.5Z"),

@@ -1,12 +1,11 @@
 //! The clock used for all decisions, and Raft's base timeouts for a fast network and disk. `pace`
 //! extends them.
 
-use std::future::Future;
 use std::ops::Range;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
-use openraft::{AsyncRuntime, Config, OptionalSend, SnapshotPolicy, TokioRuntime};
+use openraft::{Config, SnapshotPolicy};
 use pgha_core::Mono;
 
 /// Reads `CLOCK_BOOTTIME`: monotonic and, unlike `Instant`, counting while the host is suspended.
@@ -24,76 +23,9 @@ pub(crate) fn until_next(period: Duration) -> Duration {
     Duration::from_nanos(nanos - now().as_nanos() % nanos)
 }
 
-/// The timeout of an append. openraft would allow one heartbeat interval, but the receiver has to
-/// fsync, which often takes longer on a host that also runs PostgreSQL. Half a lease, so that one
-/// retry fits.
+/// The timeout of an append, for which the receiver has to fsync. Half a lease, so that one retry
+/// fits.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Replaces openraft's timeouts. Appends have their own, and a late vote is still useful.
-const ENGINE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Tokio, except that no timeout of openraft's is shorter than [`ENGINE_TIMEOUT`].
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct LongTimeoutRuntime;
-
-impl AsyncRuntime for LongTimeoutRuntime {
-    type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
-
-    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        TokioRuntime::spawn(future)
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
-    }
-
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(ENGINE_TIMEOUT), future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
-    }
-
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        TokioRuntime::is_panic(join_error)
-    }
-
-    fn thread_rng() -> Self::ThreadLocalRng {
-        TokioRuntime::thread_rng()
-    }
-
-    fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)
-    where
-        T: OptionalSend,
-    {
-        TokioRuntime::oneshot()
-    }
-}
 
 /// Interval of a leader's heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
@@ -128,21 +60,18 @@ const _: () = {
     assert!(ELECTION_JITTER.start.as_millis() < ELECTION_JITTER.end.as_millis());
 };
 
-/// openraft's clock ticks every 3/2 of this interval, and heartbeats go out on ticks.
-const INTERVAL_MS: u64 = HEARTBEAT_INTERVAL.as_millis() as u64 * 2 / 3;
-/// How long after an append openraft itself refuses votes.
-pub(crate) const ENGINE_LEASE: Duration = Duration::from_millis(INTERVAL_MS + 2);
+/// openraft's own leader lease is fixed, and pgha's follows the measured latencies. So openraft's
+/// never expires: pgha checks its lease before a proposal, and overrides openraft's in each vote.
+const ENGINE_LEASE: Duration = Duration::from_hours(365 * 24);
 
 /// openraft's settings.
 pub(crate) fn config(cluster: &str) -> Config {
     Config {
         cluster_name: cluster.to_owned(),
-        heartbeat_interval: INTERVAL_MS,
-        // pgha runs elections itself, but openraft still derives a lease from this setting, during
-        // which it refuses votes. Keep it minimal: pgha checks the real lease before openraft sees
-        // a vote request.
-        election_timeout_min: INTERVAL_MS + 1,
-        election_timeout_max: INTERVAL_MS + 2,
+        heartbeat_interval: HEARTBEAT_INTERVAL.as_millis() as u64,
+        election_timeout_min: ENGINE_LEASE.as_millis() as u64 - 1,
+        election_timeout_max: ENGINE_LEASE.as_millis() as u64,
+        // pgha decides when to campaign.
         enable_elect: false,
         max_payload_entries: ENTRIES_PER_APPEND,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
@@ -150,19 +79,5 @@ pub(crate) fn config(cluster: &str) -> Config {
         replication_lag_threshold: SNAPSHOT_EVERY + ENTRIES_KEPT,
         purge_batch_size: 64,
         ..Config::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn openraft_accepts_its_settings() {
-        let config = config("main").validate().unwrap();
-        let tick_ms = u128::from(config.heartbeat_interval) * 3 / 2;
-        assert_eq!(tick_ms, HEARTBEAT_INTERVAL.as_millis());
-        let engine_lease = u128::from(config.election_timeout_max);
-        assert_eq!(ENGINE_LEASE.as_millis(), engine_lease);
     }
 }

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
 use pgha_proto::v1;
 use pgha_proto::v1::raft_client::RaftClient;
 use tokio::sync::watch;

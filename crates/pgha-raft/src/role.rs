@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
 use pgha_core::{Mono, RaftId};
 use pgha_proto::v1;
 use tokio::sync::watch;
@@ -80,7 +81,7 @@ pub(crate) fn view(core: &Core, now: Mono) -> RoleView {
         term: server.vote.leader_id.term,
         is_leader,
         members: members(membership),
-        learners: membership.learner_ids().map(RaftId).collect(),
+        learners: membership.non_write_voter_ids().map(RaftId).collect(),
         effective_membership: server
             .membership_config
             .log_id()
@@ -172,12 +173,12 @@ impl Publisher {
         let fatal = match (failure, self.outdated()) {
             (Some(failure), _) => RaftFailure::Store(failure),
             (None, Some(outdated)) => RaftFailure::Outdated(outdated),
-            (None, None) => {
-                RaftFailure::Raft(match &self.core.raft.metrics().borrow().running_state {
+            (None, None) => RaftFailure::Raft(
+                match &self.core.raft.metrics().borrow_watched().running_state {
                     Ok(()) => "the Raft task exited".to_owned(),
                     Err(error) => error.to_string(),
-                })
-            }
+                },
+            ),
         };
         self.fatal.send_replace(Some(fatal));
     }

@@ -67,7 +67,7 @@ impl RaftService {
     ) -> Result<v1::AppendReply, Status> {
         let core = self.admit(names, request.identity.as_ref())?;
         let rpc = codec::append_from_proto(&request).map_err(invalid)?;
-        let (vote, committed) = (rpc.vote, rpc.leader_commit);
+        let (vote, committed, last) = (rpc.vote, rpc.leader_commit, rpc.last_log_id());
         record_leader_contact(&core, &vote);
         // While the disk is stalled, the leader keeps resending entries. Without a limit they would
         // exhaust memory.
@@ -75,10 +75,10 @@ impl RaftService {
             Status::unavailable("the disk is stalled: earlier entries are still being written")
         })?;
         let response = core.raft.append_entries(rpc).await.map_err(stopped)?;
-        if response.is_success() {
+        if response.is_ok() {
             core.leader_contact.record_commit(&vote, committed.as_ref());
         }
-        Ok(codec::append_reply_to_proto(&response))
+        Ok(codec::append_reply_to_proto(&response, last))
     }
 }
 
@@ -106,7 +106,7 @@ impl Raft for RaftService {
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let core = self.admit(&names, request.identity.as_ref())?;
-        let rpc = codec::vote_request_from_proto(&request).map_err(invalid)?;
+        let mut rpc = codec::vote_request_from_proto(&request).map_err(invalid)?;
         // Check again here: a candidate may come without a PreVote, or long after it.
         let now = clock::now();
         let present =
@@ -119,7 +119,8 @@ impl Raft for RaftService {
             };
             return Ok(Response::new(codec::vote_reply_to_proto(&refusal)));
         }
-        core.wait_for_engine_lease().await;
+        // The only way to override openraft's own lease.
+        rpc.leadership_transfer_from = Some(core.server_metrics().vote);
         let response = core.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(codec::vote_reply_to_proto(&response)))
     }

@@ -2,19 +2,20 @@
 //! log after it, and published after every change.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use pgha_core::{Applied, ClusterState, Epoch, RaftId};
 use pgha_proto::v1;
 use tokio::sync::watch;
+use tokio_stream::{Stream, StreamExt as _};
 
 use crate::encoding::{self, StateError};
 use crate::store::{SnapshotFile, Store};
 use crate::types::{
-    Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
-    log_id_to_proto, voter_sets,
+    Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id_to_proto, voter_sets,
 };
 
 /// The replicated state after some entry.
@@ -106,79 +107,65 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let outcomes = entries
-            .into_iter()
-            .map(|entry| self.apply_one(entry))
-            .collect();
+        let mut replies = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let outcome = self.apply_one(entry);
+            replies.extend(responder.map(|it| (it, outcome)));
+        }
+        // A proposer must find its command in the published state.
         self.publish();
-        Ok(outcomes)
+        for (responder, outcome) in replies {
+            responder.send(outcome);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Vec<u8>>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Vec<u8>>,
-    ) -> Result<(), StorageError> {
-        let broken =
-            |error: AnyError| StorageIOError::write_snapshot(Some(meta.signature()), error);
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: Vec<u8>) -> io::Result<()> {
         // Decode the snapshot before it replaces the current one, to reject snapshots from a newer
         // version.
-        encoding::decode(&snapshot).map_err(|error| broken(AnyError::new(&error)))?;
+        encoding::decode(&state).map_err(io::Error::other)?;
+        let meta = meta.clone();
         let file = self
             .store
-            .save_snapshot(SnapshotFile {
-                meta: meta.clone(),
-                state: *snapshot,
-            })
-            .await
-            .map_err(|error| broken(AnyError::new(&error)))?;
+            .save_snapshot(SnapshotFile { meta, state })
+            .await?;
         self.replace(&file.meta, &file.state)
-            .map_err(|error| broken(AnyError::new(&error)).into())
+            .map_err(io::Error::other)
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.store.snapshot().map(|file| to_snapshot(&file)))
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let state = encoding::encode(&self.state)
-            .map_err(|error| StorageIOError::read_state_machine(AnyError::new(&error)))?;
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let state = encoding::encode(&self.state).map_err(io::Error::other)?;
         let meta = SnapshotMeta {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
-            snapshot_id: self
-                .applied
-                .map_or_else(|| "empty".to_owned(), |applied| applied.to_string()),
         };
-        let signature = meta.signature();
         let file = self
             .store
             .save_snapshot(SnapshotFile { meta, state })
-            .await
-            .map_err(|error| {
-                StorageIOError::write_snapshot(Some(signature), AnyError::new(&error))
-            })?;
+            .await?;
         Ok(to_snapshot(&file))
     }
 }
@@ -187,6 +174,6 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 fn to_snapshot(file: &SnapshotFile) -> Snapshot {
     Snapshot {
         meta: file.meta.clone(),
-        snapshot: Box::new(file.state.clone()),
+        snapshot: file.state.clone(),
     }
 }

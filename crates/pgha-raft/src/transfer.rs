@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
 use pgha_core::{Mono, RaftId};
 use pgha_proto::v1;
 use tokio::time::timeout;
@@ -130,7 +131,7 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, remaining: Duration) -> 
         .transport
         .client_for(to.0, peer)
         .map_err(|error| error.to_string())?;
-    // Stop heartbeats: openraft on the other voters briefly refuses votes after each one.
+    // Stop heartbeats: voters that run pgha 0.6 briefly refuse votes after each one.
     let _pause = HeartbeatPause::begin(core);
     let mut request = Request::new(v1::ElectRequest {
         identity: Some(identity),
@@ -149,8 +150,9 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, remaining: Duration) -> 
         return Err(reason);
     }
     let mut roles = core.raft.server_metrics();
-    let decided = roles
-        .wait_for(|server| server.state != ServerState::Leader && server.current_leader.is_some());
+    let decided = roles.wait_until(|server| {
+        server.state != ServerState::Leader && server.current_leader.is_some()
+    });
     // The new leader's vote or first append reveals the winner. If neither arrives, the next
     // attempt finds out.
     let first_append = core.pace(clock::now()).store_timeout(LEASE / 2);
@@ -167,7 +169,7 @@ async fn wait_for_catch_up(
 ) -> Result<Option<LogId>, String> {
     let last = core.store.log_bounds().1;
     let mut progress = core.raft.data_metrics();
-    let waited = progress.wait_for(|metrics| {
+    let waited = progress.wait_until(|metrics| {
         let replication = metrics.replication.as_ref();
         replication.is_some_and(|matching| matching.get(&to).copied().flatten() >= last)
     });

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::type_config::alias;
 use pgha_core::{Applied, ClusterId, Command, Generation, MemberName, RaftId, StoreId};
 use pgha_proto::v1;
 use serde::{Deserialize, Serialize};
-
-use crate::clock::LongTimeoutRuntime;
 
 openraft::declare_raft_types!(
     /// openraft's parameters: commands of the core in, their outcome out.
@@ -15,20 +15,15 @@ openraft::declare_raft_types!(
         R = Applied,
         NodeId = u64,
         Node = Peer,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Vec<u8>,
-        AsyncRuntime = LongTimeoutRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
+pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
-pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, Vec<u8>>;
 
 /// A member of the Raft group, as recorded in membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +76,11 @@ pub struct Binding {
     pub raft_id: RaftId,
     /// The member list from cluster formation, or from the invitation to join.
     pub members: Vec<FormedMember>,
+}
+
+/// The id of the entry that the leader `node_id` wrote at `index` in `term`.
+pub(crate) fn entry_id(term: u64, node_id: u64, index: u64) -> LogId {
+    LogId::new(LeaderId { term, node_id }, index)
 }
 
 /// Converts a log id to its wire type, which is also the public one.

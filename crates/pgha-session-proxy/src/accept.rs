@@ -1,6 +1,5 @@
 //! Accepts clients, and distributes them over the worker threads.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -120,9 +119,9 @@ impl Proxy {
         }
     }
 
-    async fn accept(&self, listener: Option<&TcpListener>, port: PortKind) -> Infallible {
+    async fn accept(&self, listener: Option<&TcpListener>, port: PortKind) -> ! {
         let Some(listener) = listener else {
-            return pending().await;
+            pending::<!>().await;
         };
         loop {
             let permit = Arc::clone(&self.connections).acquire_owned().await;
@@ -161,7 +160,7 @@ async fn cancel(shared: &Shared, key: &[u8]) -> anyhow::Result<()> {
         .context("could not forward a cancel request")
 }
 
-async fn serve_relayed_cancels(shared: &Arc<Shared>) -> Infallible {
+async fn serve_relayed_cancels(shared: &Arc<Shared>) -> ! {
     loop {
         let Ok((key, client)) = shared.cancel_relay.next().await else {
             sleep(ACCEPT_RETRY_DELAY).await;

@@ -1,6 +1,5 @@
 //! Counts sessions for `/metrics`, the log and failover drills.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use pgha_core::drill::SessionCounts;
@@ -91,7 +90,7 @@ impl Metrics {
     }
 
     /// Logs one line for each second in which sessions were kept or ended.
-    pub(crate) async fn log_increases(&self) -> Infallible {
+    pub(crate) async fn log_increases(&self) -> ! {
         let mut kept: Vec<_> = KeepReason::ALL
             .iter()
             .map(|it| (it.code(), self.kept(*it), 0))

@@ -1,7 +1,6 @@
 //! Long-polls each member's `/sessions`, and confirms its drains.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -37,7 +36,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 pub(crate) async fn poll_members(
     shared: &Arc<Shared>,
     mut members: watch::Receiver<Vec<MemberAddress>>,
-) -> Infallible {
+) -> ! {
     let mut pollers = BTreeMap::new();
     loop {
         let addresses = members.borrow_and_update().clone();
@@ -50,7 +49,7 @@ pub(crate) async fn poll_members(
                 .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(poller)));
         }
         if members.changed().await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }

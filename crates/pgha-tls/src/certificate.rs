@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -45,7 +44,7 @@ impl CertificateFiles {
     pub fn read(&self) -> Result<Arc<CertifiedKey>, FileError> {
         let chain = read_certificates(&self.certificate)?;
         let key = read_key(&self.key)?;
-        let key = ring::default_provider().key_provider.load_private_key(key);
+        let key = crate::crypto_provider().key_provider.load_private_key(key);
         let key = key.map_err(|_| FileError::new(&self.key, UNSUPPORTED_KEY))?;
         let certified = CertifiedKey::new(chain, key);
         match matches_key(&certified) {
@@ -79,7 +78,7 @@ fn matches_key(certified: &CertifiedKey) -> Result<bool, String> {
         .first()
         .map_or(&[][..], |first| first.as_ref());
     let first = Certificate::from_der(first).map_err(|_| error.to_string())?;
-    let public = first.tbs_certificate.subject_public_key_info.to_der();
+    let public = first.tbs_certificate().subject_public_key_info().to_der();
     let of_key = certified.key.public_key();
     Ok(of_key.is_some_and(|of_key| public.as_deref() == Ok(of_key.as_ref())))
 }

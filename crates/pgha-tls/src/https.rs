@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -35,7 +34,7 @@ pub enum MaybeTls {
 impl Https {
     /// Serves a certificate that can be replaced at run time.
     pub fn with_certificate(certificate: Arc<impl ResolvesServerCert + 'static>) -> Self {
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
             // Health checks of load balancers may not support TLS 1.3.
             .with_protocol_versions(&[&TLS13, &TLS12])
             .expect("the provider has both")
@@ -50,7 +49,7 @@ impl Https {
         let unusable = |error: pem::Error| SetupError(error.to_string());
         let chain = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(unusable)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unusable)?;
-        let certified = CertifiedKey::from_der(vec![chain], key, &ring::default_provider())?;
+        let certified = CertifiedKey::from_der(vec![chain], key, &crate::crypto_provider())?;
         Ok(Self::with_certificate(Arc::new(SingleCertAndKey::from(
             certified,
         ))))
@@ -115,7 +114,7 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let mut roots = RootCertStore::empty();
         roots.add(authority.root.der().clone()).expect("a root");
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
             .with_protocol_versions(&[&TLS12])
             .expect("offered")
             .with_root_certificates(roots)

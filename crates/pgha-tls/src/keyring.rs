@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -146,7 +145,7 @@ impl Keys {
         own_certificate: Option<Arc<OwnCertificate>>,
         before: &[AcceptedSecret],
     ) -> Result<Self, SetupError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crate::crypto_provider());
         let verifier = |authority: &Authority| -> Result<_, SetupError> {
             let roots = Arc::new(roots(vec![authority.certificate.der().clone()])?);
             let provider = Arc::clone(&provider);
@@ -272,7 +271,7 @@ pub(crate) fn client_config(
     key: PrivateKeyDer<'static>,
     trusted: Option<Trusted>,
 ) -> Result<ClientConfig, SetupError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crate::crypto_provider());
     let roots = Arc::new(roots(members)?);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
     let by_secret: Arc<dyn ServerCertVerifier> = Arc::new(AnyMember(verifier.build()?));

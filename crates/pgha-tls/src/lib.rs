@@ -31,6 +31,12 @@ pub use trust::ProvenNames;
 pub use user_ca::{OwnCertificate, OwnFiles, issuer_and_names, validity};
 pub use verify::unverified_client_config;
 
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "the post-quantum provider is a large C library")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// A value that can be replaced while in use. Readers keep the version that they have.
 #[derive(Debug)]
 struct Latest<T>(RwLock<Arc<T>>);

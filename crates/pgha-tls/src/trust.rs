@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{DistinguishedName, RootCertStore};
 use tokio::net::TcpStream;
@@ -61,7 +60,7 @@ impl Trust {
         at: UnixTime,
     ) -> Result<(), webpki::Error> {
         let (first, between) = chain.split_first().ok_or(webpki::Error::BadDer)?;
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms;
         let first = EndEntityCert::try_from(first)?;
         let path = first.verify_for_usage(
             algorithms.all,
@@ -79,7 +78,7 @@ impl Trust {
 /// The period, in Unix time, during which all certificates of `chain` are valid.
 pub(crate) fn validity_period(chain: &[CertificateDer<'_>]) -> Range<Duration> {
     let parsed = chain.iter().filter_map(parsed);
-    let dates = parsed.map(|one| one.tbs_certificate.validity);
+    let dates = parsed.map(|one| *one.tbs_certificate().validity());
     let dates = dates.map(|dates| {
         (
             dates.not_before.to_unix_duration(),
@@ -112,13 +111,11 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let mut names: Vec<String> = EndEntityCert::try_from(certificate)
         .map(|certificate| certificate.valid_dns_names().map(str::to_owned).collect())
         .unwrap_or_default();
-    let subject = parsed(certificate).map(|certificate| certificate.tbs_certificate.subject);
-    for attribute in subject.iter().flat_map(|subject| &subject.0) {
-        for part in attribute.0.iter().filter(|part| part.oid == COMMON_NAME) {
-            if let Ok(name) = str::from_utf8(part.value.value()) {
-                names.push(name.to_owned());
-            }
-        }
+    if let Some(certificate) = parsed(certificate) {
+        let subject = certificate.tbs_certificate().subject().iter();
+        let common = subject.filter(|part| part.oid == COMMON_NAME);
+        let common = common.filter_map(|part| str::from_utf8(part.value.value()).ok());
+        names.extend(common.map(str::to_owned));
     }
     names
 }
@@ -126,7 +123,7 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
 /// The issuer names of the certificates in `chain`.
 pub(crate) fn issuers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
     let parsed = chain.iter().filter_map(parsed);
-    let issuers = parsed.map(|one| one.tbs_certificate.issuer.to_der());
+    let issuers = parsed.map(|one| one.tbs_certificate().issuer().to_der());
     issuers.filter_map(Result::ok).collect()
 }
 
@@ -134,13 +131,13 @@ pub(crate) fn issuers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
 /// several certificates.
 pub(crate) fn issuer(certificate: &CertificateDer<'_>) -> Option<String> {
     const ORGANIZATION: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.10");
-    let fields = parsed(certificate)?.tbs_certificate;
-    if fields.issuer == fields.subject {
+    let certificate = parsed(certificate)?;
+    let fields = certificate.tbs_certificate();
+    if fields.issuer() == fields.subject() {
         return Some("itself".to_owned());
     }
-    let mut parts = fields.issuer.0.iter().flat_map(|it| it.0.iter());
-    let organization = parts.find(|part| part.oid == ORGANIZATION);
-    Some(organization.map_or_else(|| fields.issuer.to_string(), ToString::to_string))
+    let organization = fields.issuer().iter().find(|part| part.oid == ORGANIZATION);
+    Some(organization.map_or_else(|| fields.issuer().to_string(), ToString::to_string))
 }
 
 fn parsed(certificate: &CertificateDer<'_>) -> Option<Certificate> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
@@ -108,7 +107,7 @@ impl ClientCertVerifier for AnyCaller {
 /// A client configuration that does not verify certificates, for requests that any server may
 /// answer.
 pub fn unverified_client_config() -> ClientConfig {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has them")
         .dangerous()
@@ -150,7 +149,7 @@ impl ServerCertVerifier for NoVerification {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms;
         algorithms.supported_schemes()
     }
 }

@@ -24,7 +24,8 @@ fn check_promoted(invocation: &Invocation, target: Option<&Host>) -> Result<()> 
 }
 
 pub(super) async fn switchover(mut actor: Actor<'_>) -> Result<()> {
-    let target = Some(actor.data_host(0.0)).filter(|_| actor.chance(0.5));
+    let host = actor.data_host(0.0);
+    let target = actor.chance(0.5).then_some(host);
     let to = target.map(|host| format!("--to {}", host.name));
     let line = format!("switchover --yes {}", to.unwrap_or_default());
     let mut invocation = actor.command(&line).await?;

@@ -64,10 +64,8 @@ impl Checkers {
                 .or_else(|| Some(self.flush_positions.election_of(e.epoch)?.lsn))
         };
         let loses = |e: &&JournalEntry| promotes(e) && forked_at(e).is_none_or(|at| at < write.end);
-        let (before, losing) = match after.iter().position(loses) {
-            Some(losing) => (&after[..losing], after[losing]),
-            None => return None,
-        };
+        let losing = after.iter().position(loses)?;
+        let (before, losing) = (&after[..losing], after[losing]);
         let election = self.flush_positions.election_of(losing.epoch)?;
         let (reported_in, began) =
             last_reported_epoch(before, write, |epoch| election.quorum.contains_key(&epoch));

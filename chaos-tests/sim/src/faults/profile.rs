@@ -3,7 +3,7 @@
 
 use pgha_core::Settings;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::faults::fault::{Fault, PermanentFault};
 use crate::faults::session_proxies::SessionProxies;

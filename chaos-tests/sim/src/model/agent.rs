@@ -10,7 +10,7 @@ use pgha_core::decide::{
 use pgha_core::lease::Hold;
 use pgha_core::report::Facts;
 use pgha_core::{Epoch, ForkId, MemberKind, MemberName, Mono, Reason};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::NodeEvent;

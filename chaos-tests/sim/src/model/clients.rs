@@ -1,7 +1,7 @@
 //! Client writes through any open gate, and PostgreSQL's background WAL records.
 
 use pgha_core::{Epoch, MemberKind};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::{Event, Session};

@@ -7,7 +7,7 @@ use pgha_core::gate::GateSetting;
 use pgha_core::journal::TimedStep;
 use pgha_core::lease::Deadlines;
 use pgha_core::report::ReleaseNote;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::{GuardCommand, GuardRequest, NodeEvent};

@@ -3,7 +3,7 @@
 use pgha_core::integrity::Corruption;
 use pgha_core::profile::Readiness;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::model::World;
 use crate::time::{Nanos, SECOND};

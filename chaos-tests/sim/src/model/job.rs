@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgha_core::command::Opened;
 use pgha_core::decide::{JobDone, JobKind, slot_name};
 use pgha_core::{Epoch, Lsn, Phase, SystemIdentifier};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::kinds::Kind;
 use crate::model::World;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgha_core::lease::{Deadlines, Hold, LeaseHolder, Renewal, release_hash};
 use pgha_core::report::ReleaseNote;
 use pgha_core::{Epoch, Mono, RaftId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::{Message, NodeEvent, ReleaseSecret};

@@ -43,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use pgha_core::{ClusterState, Lsn, MemberName, Nonce};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::faults::fault::Heal;

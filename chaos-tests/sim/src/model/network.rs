@@ -7,7 +7,7 @@ use pgha_core::Mono;
 use pgha_core::decide::ReceivedReport;
 use pgha_core::downtime::SendTime;
 use pgha_core::report::MemberReport;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::{Message, NodeEvent};

@@ -3,7 +3,7 @@
 
 use pgha_core::decide::{Upstream, slot_name};
 use pgha_core::lineage::HistoryEnd;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::NodeEvent;

@@ -11,7 +11,7 @@ use pgha_core::{
     SystemIdentifier, TimelineId,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Options, Shape, World};
 use crate::faults::link_cases::LinkCase;

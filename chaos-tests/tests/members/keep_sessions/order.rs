@@ -17,7 +17,7 @@ use pgha_harness::netns::{self, Cut};
 use pgha_harness::sql::{Session, Target};
 use pgha_harness::{Cluster, wait};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -13,7 +13,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::{VERSION, follow_paused, start_single, until_following};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use pgha_core::duration;
 
 /// A number of seconds, or a number with its unit.
@@ -19,14 +19,14 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
 /// Parses a point in time, in this host's zone unless it has a zone or offset. A bare time of day
 /// means its next occurrence.
 pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
-    parse_time_at(text, &Zoned::now())
+    parse_time_at(text, &ZonedDateTime::now())
 }
 
-fn parse_time_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+fn parse_time_at(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let zone = now.time_zone();
-    let local = |at: DateTime| at.to_zoned(TimeZone::clone(zone)).ok();
+    let local = |at: DateTime| at.to_zoned_datetime(TimeZone::clone(zone)).ok();
     let instant = Timestamp::from_str(text).ok();
-    let instant = instant.or_else(|| Some(Zoned::from_str(text).ok()?.timestamp()));
+    let instant = instant.or_else(|| Some(ZonedDateTime::from_str(text).ok()?.timestamp()));
     let instant = instant.or_else(|| Some(local(DateTime::from_str(text).ok()?)?.timestamp()));
     let instant = instant.or_else(|| {
         let time = Time::from_str(text).ok()?;
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn times_default_to_the_local_zone() {
-        let now: Zoned = "2026-12-22T10:00[Europe/Zurich]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-22T10:00[Europe/Zurich]".parse().unwrap();
         for (text, utc) in [
             ("2027-01-31T03:00Z", "2027-01-31T03:00:00Z"),
             ("2027-01-31T03:00+05:00", "2027-01-30T22:00:00Z"),

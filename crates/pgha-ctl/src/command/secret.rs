@@ -154,7 +154,7 @@ pub(crate) fn new_identity(
         file,
         name: args.name,
         role: args.role.to_string(),
-        ends: expires.to_zoned(TimeZone::UTC).date().to_string(),
+        ends: expires.to_zoned_datetime(TimeZone::UTC).date().to_string(),
     };
     session.print(&written, |written| {
         format!(

@@ -97,7 +97,7 @@ fn first_release_member(others: &str) -> Fake {
 fn mixed_release_member() -> Fake {
     let mut fake = named("n2");
     for member in &mut fake.status.members {
-        member.version = Some(NEW.to_owned()).filter(|_| member.name != "n1");
+        member.version = (member.name != "n1").then(|| NEW.to_owned());
     }
     fake
 }

@@ -79,7 +79,7 @@ fn superuser(row: &[u8]) -> Option<(u32, String)> {
     let name = String::from_utf8(name.to_vec()).ok()?;
     let is_superuser =
         !is_deleted && may(ROLSUPER_OFFSET) && may(ROLCANLOGIN_OFFSET) && !name.is_empty();
-    Some((read_u32(columns, 0)?, name)).filter(|_| is_superuser)
+    is_superuser.then_some((read_u32(columns, 0)?, name))
 }
 
 fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {

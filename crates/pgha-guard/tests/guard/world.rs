@@ -149,14 +149,14 @@ impl World {
     }
 }
 
-/// The path of the helper binary. Cargo builds examples along with all tests, in a sibling
-/// directory, but not with `--test`.
+/// The path of the helper binary. Cargo builds examples along with all tests, but not with
+/// `--test`.
 fn example() -> PathBuf {
     let test = std::env::current_exe().expect("a program");
     let profile = test
-        .parent()
-        .and_then(Path::parent)
-        .expect("target/PROFILE/deps");
+        .ancestors()
+        .nth(5)
+        .expect("PROFILE/build/PACKAGE/HASH/out/TEST");
     let example = profile.join("examples/pgha-guard-test");
     let built = |path: &Path| fs::metadata(path).and_then(|file| file.modified());
     let sources = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,6 +1,5 @@
 //! Detects a user's `archive_command` or `archive_library` that fails or hangs.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -18,10 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// After three failures, PostgreSQL tries again within a minute. One bad moment is no problem.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(70);
 
-pub(super) async fn watch(
-    monitor: &HealthMonitor,
-    session: &Session,
-) -> Result<Infallible, SessionError> {
+pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<!, SessionError> {
     let mut stalled: Option<(u64, Instant)> = None;
     loop {
         tick::next(POLL_INTERVAL).await;

@@ -3,7 +3,6 @@
 //! The sidecar does not replace the function: it runs with its owner's rights, in a schema that the
 //! owner controls.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use pgha_node::postgres::{STATEMENT_TIMEOUT, opened_timeline};
@@ -20,10 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A scan connects to several databases, so the time between scans doubles up to this.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
-pub(super) async fn watch(
-    monitor: &HealthMonitor,
-    session: &Session,
-) -> Result<Infallible, SessionError> {
+pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<!, SessionError> {
     let (mut interval, mut next_scan) = (POLL_INTERVAL, Instant::now());
     let (mut rotation, mut suspects) = (Rotation::default(), Vec::new());
     loop {

@@ -1,7 +1,6 @@
 //! Keeps the users' subscriptions within `sync.mode`, and reports subscriptions and slots that a
 //! failover can break.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use pgha_core::journal::JournalEntry;
@@ -25,10 +24,7 @@ const WARNINGS: [&str; 4] = [
 ];
 const DIVERGED_EVENT: &str = "logical_divergence";
 
-pub(super) async fn watch(
-    monitor: &HealthMonitor,
-    session: &Session,
-) -> Result<Infallible, SessionError> {
+pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<!, SessionError> {
     let mut reported = Epoch::NONE;
     loop {
         tick::next(POLL_INTERVAL).await;

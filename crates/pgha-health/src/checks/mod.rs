@@ -57,7 +57,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         never = unarchived::watch(monitor) => Ok(never),
     };
     // The member's state explains a closed session.
-    let unexplained = Some(&error).filter(|_| !session.is_closed());
+    let unexplained = (!session.is_closed()).then_some(&error);
     (monitor.node.findings).attempted_minor("run the health checks", unexplained);
     if error.is_corruption() {
         // PostgreSQL's own counter may be unreadable now.
@@ -73,10 +73,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     unarchived::clear(monitor);
 }
 
-async fn poll_sessions(
-    monitor: &HealthMonitor,
-    session: &Session,
-) -> Result<std::convert::Infallible, SessionError> {
+async fn poll_sessions(monitor: &HealthMonitor, session: &Session) -> Result<!, SessionError> {
     let mut queues = locks::LockQueues::default();
     let mut vacuum_due = Instant::now();
     loop {

@@ -1,6 +1,5 @@
 //! Warns of the objects whose transactions `pgha proxy --replay` would not replay.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
@@ -22,10 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const PAUSE_PER_DATABASE: Duration = Duration::from_secs(2);
 
-pub(super) async fn watch(
-    monitor: &HealthMonitor,
-    session: &Session,
-) -> Result<Infallible, SessionError> {
+pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<!, SessionError> {
     let (mut interval, mut next_scan) = (POLL_INTERVAL, Instant::now());
     let mut logged = None;
     loop {

@@ -1,7 +1,6 @@
 //! Has a former primary archive the WAL that its archiver left, and reports what is missing.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use pgha_core::report::{Finding, MemberState};
@@ -18,7 +17,7 @@ const NAME: &str = "unarchived WAL";
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Once for each run of PostgreSQL is enough, because a primary restarts to become a replica.
-pub(super) async fn watch(monitor: &HealthMonitor) -> Infallible {
+pub(super) async fn watch(monitor: &HealthMonitor) -> ! {
     if let Some((joined, server)) = monitor.node.joined().zip(monitor.node.server.as_deref()) {
         // By then, the cluster has recorded where this member's timeline ends.
         while !is_streaming(joined) {

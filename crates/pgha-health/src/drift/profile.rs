@@ -124,7 +124,7 @@ fn repository_options(backup: &BackupConfig) -> String {
             let is_own = ["-key", "-token", "-role", "-file"]
                 .iter()
                 .any(|part| name.contains(part));
-            (name, Some(value).filter(|_| !is_own))
+            (name, (!is_own).then_some(value))
         });
     let options: BTreeMap<_, _> = options.collect();
     match options.is_empty() {

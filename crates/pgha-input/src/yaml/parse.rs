@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
-use serde_saphyr::{Error, NonFiniteFloatPolicy, Spanned, UserMessageFormatter};
+use serde_saphyr::{Error, NonFiniteFloatPolicy, Spanned, TagPolicy, UserMessageFormatter};
 
 use super::node::Node;
 use crate::check_visible;
@@ -28,7 +28,7 @@ pub fn parse(text: &str) -> Result<Node, String> {
         emit_comments: false,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         // Otherwise `password: !abc` is null.
-        reject_unsupported_tags: true,
+        tag_policy: TagPolicy::RejectUnsupported,
         budget: serde_saphyr::budget! {
             enforce_alias_anchor_ratio: false,
             max_depth: DEPTH_MAX,
@@ -65,7 +65,9 @@ fn explain(error: &Error) -> String {
         }
         Error::NullIntoString { .. } => "a key is empty or `null`; put it in quotes".to_owned(),
         Error::Unexpected { .. } => format!("expected a key; {}", needs_quotes('{')),
-        Error::UnsupportedTag { .. } => format!("tags are not supported; {}", needs_quotes('!')),
+        Error::UnsupportedTag { .. } | Error::TagNotAllowed { .. } => {
+            format!("tags are not supported; {}", needs_quotes('!'))
+        }
         Error::UnknownAnchor { .. } => format!("an alias has no anchor; {}", needs_quotes('*')),
         Error::Budget {
             breach: BudgetBreach::Depth { .. },
@@ -114,7 +116,8 @@ pub fn check_quotes(text: &str) -> Result<(), String> {
         value.starts_with(['‘', '’', '‚', '“', '”', '„']) && value.ends_with(['‘', '’', '“', '”'])
     };
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
-        if matches!(&event, Event::Scalar(value, ScalarStyle::Plain, ..) if is_quoted(value)) {
+        if matches!(&event, Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if is_quoted(value))
+        {
             let line = span.start.line();
             return Err(format!(
                 "line {line}: typographic quotes become part of the value; use ' instead"
@@ -133,12 +136,17 @@ fn stray_anchor(text: &str) -> Option<usize> {
     let mut unused = BTreeMap::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         match event {
-            Event::Scalar(value, ScalarStyle::Plain, anchor @ 1.., _)
-                if matches!(&*value, "" | "~") =>
-            {
+            Event::Scalar {
+                value,
+                style: ScalarStyle::Plain { .. },
+                anchor_id: anchor @ 1..,
+                ..
+            } if matches!(&*value, "" | "~") => {
                 unused.insert(anchor, span.start.line());
             }
-            Event::Alias(anchor) => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 unused.remove(&anchor);
             }
             _ => {}
@@ -230,6 +238,14 @@ impl<'de> Visitor<'de> for RawNodeVisitor {
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
+    }
+
+    fn visit_i128<E>(self, value: i128) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<RawNode, E> {
         Ok(RawNode::Plain(value.to_string()))
     }
 

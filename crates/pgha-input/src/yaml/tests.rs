@@ -11,7 +11,7 @@ fn value(text: &str) -> (String, String) {
 
 #[test]
 fn a_value_stays_as_it_was_typed() {
-    let numbers = "0640 0987654 1e3 0x1F 1.10 +1 0o17 1e999 .inf 1_000 99999999999999999999 -0 1.";
+    let numbers = "0640 0987654 1e3 0x1F 1.10 +1 0o17 1e999 .inf 1_000 99999999999999999999 -0 1. -99999999999999999999";
     let words = "yes on True 12:30 2024-01-01";
     let texts = numbers.split(' ').chain(words.split(' '));
     for text in texts.chain(["n1  # a comment"]) {

@@ -60,7 +60,7 @@ impl LocalPostgres {
     /// timeout the result is unknown, which does not block a promotion: a busy PostgreSQL must not
     /// prevent a failover.
     pub(super) async fn refresh_collations(&self, session: &Session, has_started: bool) {
-        let last = Some(self.cache.collations.lock().clone()).filter(|_| !has_started);
+        let last = (!has_started).then(|| self.cache.collations.lock().clone());
         match timeout(
             COMPARE_TIMEOUT,
             session.compare_collations(last, STATEMENT_TIMEOUT),

@@ -54,7 +54,7 @@ impl LoginProbe {
         let each_round = Arc::clone(&is_primary);
         let task = tokio::spawn(async move {
             let (mut fails, mut full) = (false, None);
-            for round in 1_u64.. {
+            for round in 1..=u64::MAX {
                 tick::next(Health::interval(server.config.primary_hang)).await;
                 let is_full = fails || round % FULL_LOGIN_EVERY == 0;
                 if !is_full && !each_round.load(Ordering::Relaxed) {

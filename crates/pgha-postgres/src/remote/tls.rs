@@ -1,7 +1,6 @@
 //! libpq-compatible TLS. It uses OpenSSL, so it supports every key, curve and protocol version that
 //! PostgreSQL can serve.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
@@ -135,9 +134,9 @@ where
 {
     type Stream = Stream<S>;
     type TlsConnect = Handshake;
-    type Error = Infallible;
+    type Error = !;
 
-    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
+    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, !> {
         Ok(self.handshake(host))
     }
 }
@@ -259,12 +258,12 @@ fn digest(certificate: &X509Ref) -> Option<Nid> {
 /// Reads the digest from the RSA-PSS algorithm parameters (RFC 4055, 3.1).
 fn digest_of_pss(certificate: &[u8]) -> Option<Nid> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-    let Some(parameters) = certificate.signature_algorithm.parameters else {
+    let Some(parameters) = &certificate.signature_algorithm().parameters else {
         return Some(Nid::SHA1);
     };
     let mut reader = SliceReader::new(parameters.value()).ok()?;
     let digest: Option<ContextSpecific<AlgorithmIdentifierOwned>> =
-        ContextSpecific::decode_explicit(&mut reader, TagNumber::N0).ok()?;
+        ContextSpecific::decode_explicit(&mut reader, TagNumber(0)).ok()?;
     let Some(digest) = digest else {
         return Some(Nid::SHA1);
     };

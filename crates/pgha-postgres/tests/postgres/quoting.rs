@@ -114,10 +114,7 @@ fn names_round_trip_through_authentication_files() {
             .into_iter()
             .filter(|name| !name.starts_with('/'))
             .take(3 * FILES);
-        for three in names.collect::<Vec<_>>().chunks_exact(3) {
-            let [system_user, superuser, replication_user] = three else {
-                unreachable!("chunks of three");
-            };
+        for [system_user, superuser, replication_user] in Vec::from_iter(names).as_chunks().0 {
             let options = HbaOptions {
                 system_user: system_user.clone(),
                 superuser: superuser.clone(),

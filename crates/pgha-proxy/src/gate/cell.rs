@@ -137,7 +137,7 @@ impl GateCell {
             .store(hold_at.min(close_at).as_nanos(), Ordering::Release);
         // Compare and swap: an extension must not undo a `kill` that comes between.
         self.close_at
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |old| {
                 (old != CLOSED).then_some(close_at.as_nanos())
             })
             .is_ok()

@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn a_commit_index_of_an_earlier_term_does_not_count() {
         let leader_contact = LeaderContact::new(None, at(0));
-        let id = |term, index| LogId::new(openraft::CommittedLeaderId::new(term, 1), index);
+        let id = |term, index| crate::types::entry_id(term, 1, index);
         let vote = Vote::new_committed(2, 1);
         leader_contact.record_commit(&vote, Some(&id(1, 9)));
         assert_eq!(leader_contact.current().commit, None);

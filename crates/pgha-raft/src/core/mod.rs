@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ServerState;
-use openraft::metrics::RaftServerMetrics;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::rt::WatchReceiver as _;
+use openraft::{Raft, ServerState};
 use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
@@ -15,19 +16,19 @@ use pgha_tls::ProvenNames;
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 use tonic::Status;
 
-use crate::clock::{self, ENGINE_LEASE};
+use crate::clock;
 use crate::core::leader_contact::{LeaderContact, LeaderPresence, VoteHold};
 use crate::encoding::Outdated;
 use crate::network::client::Transport;
 use crate::network::identity::IdentityError;
 use crate::pace::{Pace, WRITE_BUSY};
-use crate::state_machine::StateView;
+use crate::state_machine::{StateMachine, StateView};
 use crate::store::Store;
-use crate::types::{Membership, Peer, Raft, Vote};
+use crate::types::{Membership, Peer, TypeConfig, Vote};
 
 pub(crate) struct Core {
     pub store: Store,
-    pub raft: Raft,
+    pub raft: Raft<TypeConfig, StateMachine>,
     pub transport: Arc<Transport>,
     pub leader_contact: LeaderContact,
     pub vote_hold: VoteHold,
@@ -76,8 +77,8 @@ pub struct Leader {
 impl Core {
     /// Clones openraft's server metrics. A borrow held across an await would block openraft
     /// (openraft#1238).
-    pub(crate) fn server_metrics(&self) -> RaftServerMetrics<u64, Peer> {
-        self.raft.server_metrics().borrow().clone()
+    pub(crate) fn server_metrics(&self) -> RaftServerMetrics<TypeConfig> {
+        self.raft.server_metrics().borrow_watched().clone()
     }
 
     pub(crate) fn my_id(&self) -> u64 {
@@ -85,7 +86,7 @@ impl Core {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.server_metrics().borrow().state == ServerState::Leader
+        self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
     pub(crate) fn leader(&self) -> Option<Leader> {
@@ -197,15 +198,27 @@ impl Core {
         self.leader_contact.mark_gone(leader, known, clock::now());
     }
 
-    /// Waits until openraft's own, much shorter lease has passed as well.
-    pub(crate) async fn wait_for_engine_lease(&self) {
-        const MARGIN: Duration = Duration::from_millis(3);
-        let end = self.leader_contact.current().silent_since() + ENGINE_LEASE + MARGIN;
-        let rest = end.since(clock::now());
-        if !rest.is_zero() {
-            tokio::time::sleep(rest).await;
-        }
+    /// Waits until a quorum has answered a new leader, before which openraft refuses commands.
+    pub(crate) async fn await_first_ack(&self) {
+        self.await_as_leader(|it| it.last_quorum_acked.is_some() || has_committed(it))
+            .await;
     }
+
+    /// Waits until a new leader has committed an entry, before which openraft refuses changes of
+    /// the membership.
+    pub(crate) async fn await_first_commit(&self) {
+        self.await_as_leader(has_committed).await;
+    }
+
+    async fn await_as_leader(&self, is_ready: fn(&RaftMetrics<TypeConfig>) -> bool) {
+        let mut metrics = self.raft.metrics();
+        // If Raft has stopped, the next request says so.
+        let _ = (metrics.wait_until(|it| it.state != ServerState::Leader || is_ready(it))).await;
+    }
+}
+
+fn has_committed(leader: &RaftMetrics<TypeConfig>) -> bool {
+    leader.local_committed.map(|entry| entry.leader_id) == Some(leader.vote.leader_id)
 }
 
 /// The other voters of a membership.
@@ -292,6 +305,9 @@ fn describe_silence(silent: &Option<Duration>) -> String {
 
 /// Fails unless this member is the leader and a quorum confirmed that within the lease.
 pub(crate) fn check_leadership(core: &Core) -> Result<(), ProposeError> {
+    if let Err(error) = &core.raft.metrics().borrow_watched().running_state {
+        return Err(ProposeError::Fatal(error.to_string()));
+    }
     if !core.is_leader() {
         return Err(ProposeError::NotLeader {
             leader: core.leader(),

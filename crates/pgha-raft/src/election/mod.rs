@@ -1,6 +1,6 @@
-//! Decides when to start a Raft election. openraft 0.9 has no PreVote and picks its random timeout
-//! only once, so a frozen follower became leader whenever it resumed. Its election timer is
-//! therefore disabled, and one task on each member decides when to campaign.
+//! Decides when to start a Raft election. openraft's timer knows nothing of slow disks, paused
+//! processes or a leader whose process has exited. It is therefore disabled, and one task on each
+//! member decides when to campaign.
 
 mod heartbeat;
 pub(crate) mod timer;
@@ -10,9 +10,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
 use pgha_core::Mono;
 use pgha_proto::{log_id_text, v1};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use crate::clock::{self, ELECTION_JITTER, HEARTBEAT_INTERVAL, LEASE};
@@ -100,11 +101,7 @@ impl ElectionTask {
         let membership = server.membership_config.membership();
         let is_voter = membership.voter_ids().any(|id| id == me);
         if server.state == ServerState::Leader {
-            if std::mem::take(&mut self.was_follower) {
-                // openraft's own lease begins with the election too, and would refuse the vote of a
-                // transfer.
-                self.core.leader_contact.reset_silence(now);
-            }
+            self.was_follower = false;
             return self.heartbeats.tick(&self.core, now);
         }
         self.heartbeats.resume(&self.core);
@@ -198,11 +195,11 @@ impl ElectionTask {
 pub(crate) async fn elect(core: &Core) {
     let mut roles = core.raft.server_metrics();
     let before = core.server_metrics().vote;
-    if core.raft.trigger().elect().await.is_err() {
+    if core.raft.trigger().elect(false).await.is_err() {
         return;
     }
     let me = core.my_id();
-    let decided = roles.wait_for(|server| {
+    let decided = roles.wait_until(|server| {
         let follows = server.vote.is_committed() && server.vote.leader_id.node_id != me;
         server.vote != before && (server.state == ServerState::Leader || follows)
     });
@@ -228,7 +225,7 @@ pub(crate) async fn accept_transfer(
 ) -> Result<(), String> {
     let wanted = at_least.map(log_id_from_proto);
     let mut progress = core.raft.data_metrics();
-    let caught_up = progress.wait_for(|_| core.store.log_bounds().1 >= wanted);
+    let caught_up = progress.wait_until(|_| core.store.log_bounds().1 >= wanted);
     if !matches!(timeout(deadline, caught_up).await, Ok(Ok(_))) {
         let last = core.store.log_bounds().1.as_ref().map(log_id_to_proto);
         return Err(format!(

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::rt::WatchReceiver as _;
 use pgha_core::RaftId;
 use pgha_core::membership::VOTERS_MAX;
 use tokio::sync::{mpsc, oneshot};

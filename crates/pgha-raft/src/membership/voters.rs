@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::ChangeMembers;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::{ClientWriteResponse, Precondition};
+use openraft::rt::WatchReceiver as _;
+use openraft::{ChangeMembers, EntryPayload};
 use pgha_core::RaftId;
 use pgha_core::membership::VOTERS_MAX;
 use tokio::time::timeout;
@@ -12,7 +14,7 @@ use tokio::time::timeout;
 use crate::clock::{self, HEARTBEAT_INTERVAL, LEASE};
 use crate::core::{Core, ProposeError, check_leadership, is_quorum};
 use crate::membership::{MembershipChange, MembershipError, Outcome};
-use crate::types::{Membership, Peer};
+use crate::types::{Membership, Peer, StoredMembership, TypeConfig};
 
 /// How many entries a new voter may lag, as new ones keep arriving.
 const LAG_ENTRIES_MAX: u64 = 8;
@@ -42,16 +44,52 @@ pub(super) async fn change_voters(
         wait_for_log(core, id, deadline).await?;
     }
     check_quorum(core, &voters)?;
-    let removes: BTreeSet<u64> = members(core)
-        .voter_ids()
-        .filter(|id| !voters.contains(id))
-        .collect();
-    let change = if removes.is_empty() {
-        ChangeMembers::AddVoterIds(voters)
-    } else {
-        ChangeMembers::ReplaceAllVoters(voters)
+    // openraft would skip the joint step where the majorities overlap. The lease's argument for
+    // P1 relies on it.
+    let current = core.server_metrics().membership_config;
+    let old = BTreeSet::from_iter(current.voter_ids());
+    if old == voters {
+        return Ok(());
+    }
+    let joint = append(core, &current, vec![old, voters], |_| true).await?;
+    keep_last_voters(core, &joint, excluded).await
+}
+
+/// Ends a joint configuration.
+async fn keep_last_voters(
+    core: &Core,
+    joint: &StoredMembership,
+    excluded: ExcludedVoters,
+) -> Outcome {
+    let last = joint.membership().get_joint_config().last();
+    let last = last.cloned().unwrap_or_default();
+    let voters = BTreeSet::from_iter(joint.voter_ids());
+    let stays =
+        |id: &u64| excluded == ExcludedVoters::Demote || last.contains(id) || !voters.contains(id);
+    append(core, joint, vec![last.clone()], stays)
+        .await
+        .map(drop)
+}
+
+/// Commits the successor of `current`, with these voter sets and the members that stay.
+async fn append(
+    core: &Core,
+    current: &StoredMembership,
+    voters: Vec<BTreeSet<u64>>,
+    stays: impl Fn(&u64) -> bool,
+) -> Result<StoredMembership, MembershipError> {
+    let nodes = current.nodes().filter(|(id, _)| stays(id));
+    let nodes = BTreeMap::from_iter(nodes.map(|(id, peer)| (*id, peer.clone())));
+    let next = Membership::new(voters, nodes)
+        .map_err(|error| MembershipError::NotMember(RaftId(error.node_id)))?;
+    let unchanged = Precondition::LastMembershipLogId {
+        last_membership_log_id: *current.log_id(),
     };
-    submit(core, change, excluded == ExcludedVoters::Demote).await
+    let write = core
+        .raft
+        .append_membership(next.clone(), EntryPayload::Blank, [unchanged]);
+    let log_id = commit(core, write).await?.log_id;
+    Ok(StoredMembership::new(Some(log_id), next))
 }
 
 fn check_quorum(core: &Core, voters: &BTreeSet<u64>) -> Outcome {
@@ -76,7 +114,7 @@ async fn wait_for_log(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
     // Leave time for the change itself within the request's timeout.
     let waited = deadline * 3 / 4;
     let mut progress = core.raft.data_metrics();
-    let near = progress.wait_for(|metrics| {
+    let near = progress.wait_until(|metrics| {
         let last = metrics.last_log.map_or(0, |last| last.index);
         let replication = metrics.replication.as_ref();
         let matching = replication.and_then(|all| all.get(&id.0).copied().flatten());
@@ -93,37 +131,49 @@ pub(super) fn members(core: &Core) -> Membership {
     core.server_metrics().membership_config.membership().clone()
 }
 
-pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain: bool) -> Outcome {
+/// Adds, changes or removes a member without a vote.
+async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain: bool) -> Outcome {
+    let write = core.raft.change_membership(change, retain);
+    commit(core, write).await.map(drop)
+}
+
+type WriteResult =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+
+async fn commit(
+    core: &Core,
+    write: impl Future<Output = WriteResult>,
+) -> Result<ClientWriteResponse<TypeConfig>, MembershipError> {
     // A membership change is a log entry like any command. The lock keeps it from being appended
     // after the target of a leadership transfer has caught up. Callers must not already hold the
     // lock.
     let _shared = core.proposals.read().await;
-    match core.raft.change_membership(change, retain).await {
-        Ok(_) => Ok(()),
-        Err(RaftError::Fatal(error)) => Err(ProposeError::Fatal(error.to_string()).into()),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+    write.await.map_err(|error| match error {
+        RaftError::Fatal(error) => ProposeError::Fatal(error.to_string()).into(),
+        RaftError::APIError(
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+        ) => {
             let leader = core.leader();
-            Err(ProposeError::LeadershipLost { leader }.into())
+            ProposeError::LeadershipLost { leader }.into()
         }
-        Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-            Err(MembershipError::InProgress(error.to_string()))
-        }
-    }
+        RaftError::APIError(error) => MembershipError::InProgress(error.to_string()),
+    })
 }
 
 /// Ends a joint configuration that an earlier leader left behind.
 pub(super) async fn leave_joint_config(core: &Core) -> Outcome {
-    let joint = members(core).get_joint_config().len() > 1;
-    if joint && check_leadership(core).is_ok() {
-        // With any change, openraft keeps only the last set of a joint configuration. Remove the
-        // excluded voters: as learners they would receive entries forever.
-        return submit(core, ChangeMembers::AddVoterIds(BTreeSet::new()), false).await;
+    let current = core.server_metrics().membership_config;
+    if current.membership().get_joint_config().len() > 1 && check_leadership(core).is_ok() {
+        core.await_first_commit().await;
+        // As learners, the excluded voters would receive entries forever.
+        return keep_last_voters(core, &current, ExcludedVoters::Remove).await;
     }
     Ok(())
 }
 
 pub(super) async fn execute(core: &Core, change: &MembershipChange, deadline: Duration) -> Outcome {
     check_leadership(core)?;
+    core.await_first_commit().await;
     leave_joint_config(core).await?;
     match change {
         MembershipChange::AddLearner(id, peer) => add_learner(core, *id, peer).await,

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::error::{
-    Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{AnyError, OptionalSend, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{AppendError, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{Generation, Mono, RaftId, StoreId};
 use pgha_proto::v1;
@@ -32,6 +30,8 @@ use crate::state_machine::StateView;
 use crate::store::DiskTimes;
 use crate::types::{Peer, Snapshot, TypeConfig, Vote, log_id_to_proto};
 
+/// A late vote is still useful.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between tries at a member that cannot be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -176,9 +176,11 @@ impl Sender {
     }
 }
 
-type RpcError = RPCError<u64, Peer, RaftError<u64, Infallible>>;
+type RpcError = RPCError<TypeConfig>;
 
-impl RaftNetwork<TypeConfig> for Sender {
+impl RaftNetworkV2<TypeConfig> for Sender {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         rpc: AppendRequest,
@@ -194,28 +196,22 @@ impl RaftNetwork<TypeConfig> for Sender {
         let late = |_| Err(Status::deadline_exceeded("request timed out"));
         let reply = reply.unwrap_or_else(late);
         let reply = reply.map_err(|status| self.transport.handle_refusal(status))?;
-        let response = codec::append_reply_from_proto(&reply).map_err(unreachable_error)?;
+        let response = codec::append_reply_from_proto(&reply, &rpc).map_err(unreachable_error)?;
         let acks = &self.transport.acks;
         match &response {
-            AppendEntriesResponse::HigherVote(_) => return Ok(response),
+            Err(AppendError::HigherVote(_)) => return Ok(response),
             // openraft considers this reply impossible, and a build with its assertions would
             // abort. The member learns from the others that its store is stale, and rejoins under a
             // new Raft id.
-            AppendEntriesResponse::Conflict
+            Err(AppendError::Conflict { .. })
                 if acks.had_stored(&rpc.vote, self.target, rpc.prev_log_id) =>
             {
                 return Err(unreachable_error(Status::data_loss(
                     "the member is missing entries that it had stored: its Raft store was restored from an old copy",
                 )));
             }
-            AppendEntriesResponse::Conflict => {}
-            AppendEntriesResponse::PartialSuccess(last) => {
-                acks.record_stored(&rpc.vote, self.target, *last);
-            }
-            AppendEntriesResponse::Success => {
-                let last = rpc.entries.last().map(|entry| entry.log_id);
-                acks.record_stored(&rpc.vote, self.target, last.or(rpc.prev_log_id));
-            }
+            Err(AppendError::Conflict { .. }) => {}
+            Ok(last) => acks.record_stored(&rpc.vote, self.target, *last),
         }
         let gap = acks.record(&rpc.vote, self.target, sent);
         self.transport.record_gap(self.target, gap);
@@ -224,21 +220,22 @@ impl RaftNetwork<TypeConfig> for Sender {
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
+        rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let (mut client, identity) = self
             .transport
             .client_for(self.target, &self.peer)
             .map_err(unreachable_error)?;
         let transfer =
             self.transport.transfer_term.load(Ordering::SeqCst) == rpc.vote.leader_id.term;
-        let request = Request::new(v1::VoteRequest {
+        let mut request = Request::new(v1::VoteRequest {
             identity: Some(identity),
             vote: Some(codec::vote_to_proto(&rpc.vote)),
             last_log: rpc.last_log_id.as_ref().map(log_id_to_proto),
             transfer,
         });
+        request.set_timeout(VOTE_TIMEOUT);
         let sent = clock::now();
         let reply = client.vote(request).await;
         let reply = reply
@@ -257,11 +254,9 @@ impl RaftNetwork<TypeConfig> for Sender {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let unreachable = |error: AnyError| StreamingError::Unreachable(Unreachable::from(error));
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let connection = self.transport.channels.connection(&self.peer);
-        let connection = connection.map_err(|error| unreachable(AnyError::new(&error)));
-        let mut connection = connection?.subscribe();
+        let mut connection = connection.map_err(unreachable_error)?.subscribe();
         let mut client = RaftClient::new(connection.borrow().clone());
         let identity = self.transport.identity_for_peer(self.target, &self.peer);
         let chunks = codec::chunks(identity, &vote, &snapshot);
@@ -272,12 +267,9 @@ impl RaftNetwork<TypeConfig> for Sender {
             closed = cancel => return Err(closed.into()),
             reply = unless_replaced(&mut connection, client.install_snapshot(request)) => reply,
         };
-        let reply = reply.map_err(|status| {
-            self.transport.observe_refusal(&status);
-            unreachable(AnyError::new(&status))
-        })?;
+        let reply = reply.map_err(|status| self.transport.handle_refusal(status))?;
         let theirs = codec::vote_from_proto("vote", reply.into_inner().vote.as_ref())
-            .map_err(|error| unreachable(AnyError::new(&error)))?;
+            .map_err(unreachable_error)?;
         if theirs <= vote {
             let acks = &self.transport.acks;
             acks.record(&vote, self.target, sent);
@@ -286,8 +278,8 @@ impl RaftNetwork<TypeConfig> for Sender {
         Ok(SnapshotResponse::new(theirs))
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(BACKOFF))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(BACKOFF)))
     }
 }
 

@@ -2,7 +2,7 @@
 //! because members of different versions communicate during a rollout.
 
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use pgha_core::Command;
 use pgha_proto::{FieldError, missing, raft_id, v1};
 use tonic::{Status, Streaming};
@@ -10,17 +10,14 @@ use tonic::{Status, Streaming};
 use crate::encoding;
 use crate::types::{
     Entry, LogId, Membership, Peer, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
-    log_id_to_proto,
+    entry_id, log_id_to_proto,
 };
 
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendResponse = AppendEntriesResponse<u64>;
+pub(crate) type AppendResponse = AppendResult<TypeConfig>;
 
 pub(crate) fn log_id_from_proto(id: &v1::LogId) -> LogId {
-    LogId {
-        leader_id: openraft::CommittedLeaderId::new(id.term, id.leader_raft_id),
-        index: id.index,
-    }
+    entry_id(id.term, id.leader_raft_id, id.index)
 }
 
 pub(crate) fn vote_to_proto(vote: &Vote) -> v1::Vote {
@@ -80,14 +77,11 @@ pub(crate) fn membership_from_proto(membership: &v1::Membership) -> Result<Membe
         .iter()
         .map(|set| set.raft_ids.iter().copied().collect())
         .collect();
-    if let Some(unknown) = sets.iter().flatten().find(|&id| !nodes.contains_key(id)) {
-        return Err(FieldError {
-            field: "membership.voters",
-            value: unknown.to_string(),
-            expected: "only voters that are members",
-        });
-    }
-    Ok(Membership::new(sets, nodes))
+    Membership::new(sets, nodes).map_err(|error| FieldError {
+        field: "membership.voters",
+        value: error.to_string(),
+        expected: "only voters that are members",
+    })
 }
 
 pub(crate) fn entry_to_proto(entry: &Entry) -> Result<v1::Entry, serde_json::Error> {
@@ -189,17 +183,17 @@ pub(crate) fn append_from_proto(request: &v1::AppendRequest) -> Result<AppendReq
     })
 }
 
-pub(crate) fn append_reply_to_proto(response: &AppendResponse) -> v1::AppendReply {
+/// `last` is the end of the request.
+pub(crate) fn append_reply_to_proto(
+    response: &AppendResponse,
+    last: Option<LogId>,
+) -> v1::AppendReply {
     use v1::append_reply::{Conflict, Outcome, Success};
     let outcome = match response {
-        AppendResponse::Success => Outcome::Success(Success {}),
-        // Only a sender that shortened its request produces a partial success; receivers never do.
-        // "Nothing matched" is equivalent to a conflict.
-        AppendResponse::PartialSuccess(None) | AppendResponse::Conflict => {
-            Outcome::Conflict(Conflict {})
-        }
-        AppendResponse::PartialSuccess(Some(id)) => Outcome::PartialSuccess(log_id_to_proto(id)),
-        AppendResponse::HigherVote(vote) => Outcome::HigherVote(vote_to_proto(vote)),
+        Ok(matching) if *matching == last => Outcome::Success(Success {}),
+        Ok(Some(matching)) => Outcome::PartialSuccess(log_id_to_proto(matching)),
+        Ok(None) | Err(AppendError::Conflict { .. }) => Outcome::Conflict(Conflict {}),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_proto(vote)),
     };
     v1::AppendReply {
         outcome: Some(outcome),
@@ -208,30 +202,34 @@ pub(crate) fn append_reply_to_proto(response: &AppendResponse) -> v1::AppendRepl
 
 pub(crate) fn append_reply_from_proto(
     reply: &v1::AppendReply,
+    request: &AppendRequest,
 ) -> Result<AppendResponse, FieldError> {
     use v1::append_reply::Outcome;
-    match reply.outcome.as_ref().ok_or_else(|| missing("outcome"))? {
-        Outcome::Success(_) => Ok(AppendResponse::Success),
-        Outcome::PartialSuccess(id) => {
-            Ok(AppendResponse::PartialSuccess(Some(log_id_from_proto(id))))
-        }
-        Outcome::Conflict(_) => Ok(AppendResponse::Conflict),
-        Outcome::HigherVote(vote) => {
-            vote_from_proto("higher_vote", Some(vote)).map(AppendResponse::HigherVote)
-        }
-    }
+    let outcome = reply.outcome.as_ref().ok_or_else(|| missing("outcome"))?;
+    Ok(match outcome {
+        Outcome::Success(_) => Ok(request.last_log_id()),
+        Outcome::PartialSuccess(id) => Ok(Some(log_id_from_proto(id))),
+        Outcome::Conflict(_) => Err(AppendError::Conflict {
+            log_id: request.prev_log_id.ok_or_else(|| missing("previous"))?,
+            hint: None,
+        }),
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_proto(
+            "higher_vote",
+            Some(vote),
+        )?)),
+    })
 }
 
 pub(crate) fn vote_request_from_proto(
     request: &v1::VoteRequest,
-) -> Result<VoteRequest<u64>, FieldError> {
-    Ok(VoteRequest {
-        vote: vote_from_proto("vote", request.vote.as_ref())?,
-        last_log_id: request.last_log.as_ref().map(log_id_from_proto),
-    })
+) -> Result<VoteRequest<TypeConfig>, FieldError> {
+    Ok(VoteRequest::new(
+        vote_from_proto("vote", request.vote.as_ref())?,
+        request.last_log.as_ref().map(log_id_from_proto),
+    ))
 }
 
-pub(crate) fn vote_reply_to_proto(response: &VoteResponse<u64>) -> v1::VoteReply {
+pub(crate) fn vote_reply_to_proto(response: &VoteResponse<TypeConfig>) -> v1::VoteReply {
     v1::VoteReply {
         vote: Some(vote_to_proto(&response.vote)),
         granted: response.vote_granted,
@@ -241,7 +239,7 @@ pub(crate) fn vote_reply_to_proto(response: &VoteResponse<u64>) -> v1::VoteReply
 
 pub(crate) fn vote_reply_from_proto(
     reply: &v1::VoteReply,
-) -> Result<VoteResponse<u64>, FieldError> {
+) -> Result<VoteResponse<TypeConfig>, FieldError> {
     Ok(VoteResponse {
         vote: vote_from_proto("vote", reply.vote.as_ref())?,
         vote_granted: reply.granted,
@@ -251,7 +249,7 @@ pub(crate) fn vote_reply_from_proto(
 
 pub(crate) fn snapshot_head_to_proto(meta: &SnapshotMeta, state: &[u8]) -> v1::SnapshotHead {
     v1::SnapshotHead {
-        snapshot_id: meta.snapshot_id.clone(),
+        snapshot_id: String::new(),
         last_log: meta.last_log_id.as_ref().map(log_id_to_proto),
         membership_log: meta.last_membership.log_id().as_ref().map(log_id_to_proto),
         membership: Some(membership_to_proto(meta.last_membership.membership())),
@@ -265,7 +263,6 @@ pub(crate) fn snapshot_meta_from_proto(
 ) -> Result<SnapshotMeta, FieldError> {
     let membership = head.membership.as_ref();
     Ok(SnapshotMeta {
-        snapshot_id: head.snapshot_id.clone(),
         last_log_id: head.last_log.as_ref().map(log_id_from_proto),
         last_membership: StoredMembership::new(
             head.membership_log.as_ref().map(log_id_from_proto),
@@ -348,6 +345,6 @@ pub(crate) async fn receive_snapshot(
     }
     Ok(Snapshot {
         meta,
-        snapshot: Box::new(state),
+        snapshot: state,
     })
 }

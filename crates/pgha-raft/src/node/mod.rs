@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::ReadPolicy;
+use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use pgha_core::{Applied, Command, Generation, Level, MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
@@ -83,6 +84,7 @@ impl RaftNode {
         let written = async {
             let _shared = core.proposals.read().await;
             check_leadership(core)?;
+            core.await_first_ack().await;
             Ok::<_, ProposeError>(core.raft.client_write(command).await)
         };
         let outcome = match tokio::time::timeout(self.extend_timeout(deadline), written).await {
@@ -93,16 +95,14 @@ impl RaftNode {
             Ok(Ok(response)) => Ok(response.data),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
-            // openraft returns this error for a command that it refused, and also for one that a
-            // new leader's entries replaced in the log. Assume the second, which is the worse one.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(ProposeError::LeadershipLost {
-                    leader: core.leader(),
-                })
-            }
-            Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
-                Err(ProposeError::Fatal(error.to_string()))
-            }
+            // A command that this member refused is treated like one that a new leader's entries
+            // replaced in the log, which is the worse case.
+            Ok(Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+            ))) => Err(ProposeError::LeadershipLost {
+                leader: core.leader(),
+            }),
+            Ok(Err(RaftError::APIError(error))) => Err(ProposeError::Fatal(error.to_string())),
         }
     }
 
@@ -124,16 +124,16 @@ impl RaftNode {
     /// A linearizable read (Raft paper, section 8). Once a quorum has confirmed this member's
     /// leadership, returns a state that includes everything committed before the call.
     pub async fn confirm_quorum(&self, deadline: Duration) -> Result<Arc<StateView>, ProposeError> {
-        let read = self.core.raft.ensure_linearizable();
+        let read = self.core.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.extend_timeout(deadline), read).await {
             Ok(Ok(_)) => Ok(self.core.state.borrow().clone()),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
                 let leader = self.core.leader();
                 Err(ProposeError::NotLeader { leader })
             }
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 let silent = self.quorum_age();
                 Err(ProposeError::NoQuorum { silent })
             }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use openraft::error::{InitializeError as NotPristine, RaftError};
+use openraft::Raft;
+use openraft::errors::{InitializeError as NotPristine, RaftError};
 use pgha_core::{Mono, RaftId};
 use tokio::sync::{Semaphore, watch};
 
@@ -23,7 +24,7 @@ use crate::role::{self, Publisher};
 use crate::service::RaftService;
 use crate::state_machine::StateMachine;
 use crate::store::Store;
-use crate::types::{FormedMember, Peer, Raft};
+use crate::types::{FormedMember, Peer};
 
 /// Appends that may wait for the disk at once. A leader has one append under way to each follower,
 /// and sends it again if the answer is late.
@@ -169,7 +170,7 @@ impl RaftNode {
             Err(RaftError::APIError(NotPristine::NotInMembers(_))) => {
                 Err(InitializeError::NotListed(self.core.transport.me.raft_id))
             }
-            Err(RaftError::Fatal(error)) => Err(InitializeError::Fatal(error.to_string())),
+            Err(error) => Err(InitializeError::Fatal(error.to_string())),
         }
     }
 }

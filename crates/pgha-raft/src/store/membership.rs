@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use pgha_core::command::Recover;
 use pgha_core::{Command, Epoch, RaftId};
 use pgha_proto::v1;
@@ -14,7 +14,7 @@ use crate::store::image::Image;
 use crate::store::log::{Job, closed};
 use crate::store::{Shared, SnapshotFile, Store, StoreError};
 use crate::types::{
-    Binding, Entry, LogId, Membership, Peer, Vote, log_id_to_proto, members, voter_sets,
+    Binding, Entry, LogId, Membership, Peer, Vote, entry_id, log_id_to_proto, members, voter_sets,
 };
 
 /// The effective membership: the newest in the log, committed or not (Raft paper, section 6).
@@ -124,11 +124,10 @@ impl Store {
             let raft_id = binding.raft_id.0;
             let term = head.vote.map_or(0, |vote| vote.leader_id.term) + 1;
             let index = head.last.map_or(0, |last| last.index + 1);
-            let at = |index| LogId::new(CommittedLeaderId::new(term, raft_id), index);
+            let at = |index| entry_id(term, raft_id, index);
             let command = recover(head.adopted_epoch);
             let (generation, epoch) = (command.generation, command.epoch);
-            let nodes = BTreeMap::from([(raft_id, me)]);
-            let alone = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
+            let alone = Membership::from(BTreeMap::from([(raft_id, me)]));
             let entries = vec![
                 Entry {
                     log_id: at(index),

@@ -166,7 +166,7 @@ fn a_stalled_disk_of_a_follower_does_not_depose_the_leader() {
     let begun = Instant::now();
     cluster.assert_leader_stable(leader, term, Duration::from_millis(5500));
     cluster.assert_commits();
-    let applied = cluster.role(leader).applied;
+    let applied = cluster.applied(leader);
     cluster.wait_applied(follower, applied);
     assert!(begun.elapsed() > Duration::from_secs(5));
     cluster.assert_leader_stable(leader, term, Duration::from_secs(1));

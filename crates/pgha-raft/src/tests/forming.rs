@@ -17,7 +17,7 @@ fn three_members_form_and_agree() {
     let again = cluster.command(leader, create(&cluster), Duration::from_secs(5));
     assert!(matches!(again, Ok(Err(_))), "{again:?}");
 
-    let applied = cluster.role(leader).applied;
+    let applied = cluster.applied(leader);
     for id in 1..=3 {
         cluster.wait_applied(id, applied);
         let role = cluster.wait_role(id, "caught up", |role| {
@@ -53,7 +53,7 @@ fn three_members_form_and_agree() {
 #[test]
 fn below_level_12_a_large_command_is_refused_before_it_is_written() {
     let cluster = Cluster::formed(1);
-    let applied = cluster.role(1).applied;
+    let applied = cluster.applied(1);
     let large = command(&"x".repeat(17_000));
     let refused = cluster.command(1, large, Duration::from_secs(5));
     assert!(
@@ -78,7 +78,7 @@ fn state_survives_restart_of_all_members() {
     for _ in 0..5 {
         cluster.assert_commits();
     }
-    let applied = cluster.role(leader).applied;
+    let applied = cluster.applied(leader);
     (1..=3).for_each(|id| cluster.wait_applied(id, applied));
     let term = cluster.role(leader).term;
     (1..=3).for_each(|id| cluster.kill(id));

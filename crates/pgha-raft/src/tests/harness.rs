@@ -238,6 +238,11 @@ impl Cluster {
         self.node(id).role().borrow().clone()
     }
 
+    /// Unlike the role, which another task derives, this includes a command that has just returned.
+    pub(super) fn applied(&self, id: u64) -> u64 {
+        self.node(id).state().borrow().applied_index()
+    }
+
     /// Waits until a running member's role fulfils a condition.
     pub(super) fn wait_role(
         &self,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use pgha_core::command::{Create, Primary, Revoke};
 use pgha_core::discarded::DiscardedWal;
 use pgha_core::drill::{Application, DrillReport, Switchover};
@@ -25,11 +25,11 @@ use crate::clock::ENTRIES_PER_APPEND;
 use crate::encoding;
 use crate::network::codec::{self, STATE_BYTES_MAX};
 use crate::store::record;
-use crate::types::{Entry, LogId, Membership, Peer};
+use crate::types::{Entry, Membership, Peer, entry_id};
 
 /// Stores an entry and sends it to a follower. Returns what arrives.
-fn transfer(payload: EntryPayload<crate::types::TypeConfig>) -> Entry {
-    let log_id = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+fn transfer(payload: EntryPayload<Command, Membership>) -> Entry {
+    let log_id = entry_id(u64::MAX, u64::MAX, u64::MAX);
     let stored = record::encode(b"key", &Entry { log_id, payload }).expect("fits a record");
     let sent = codec::entry_to_proto(&record::decode(b"key", &stored).unwrap()).unwrap();
     codec::entry_from_proto(&sent).unwrap()
@@ -258,7 +258,7 @@ fn the_most_members_and_timelines_fit_every_command_and_report() {
         (it.raft_id.0, peer)
     });
     let voters = vec![(1..=7).collect(), (8..=14).collect()];
-    let membership = Membership::new(voters, BTreeMap::from_iter(peers));
+    let membership = Membership::new(voters, BTreeMap::from_iter(peers)).unwrap();
     let entry = transfer(EntryPayload::Membership(membership));
     // No entry is larger, and a request carries many.
     let bytes = serde_json::to_vec(&entry).unwrap().len();

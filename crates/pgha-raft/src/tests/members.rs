@@ -116,7 +116,7 @@ fn stale_follower_store_does_not_crash_leader() {
     copy(&store, &old);
     cluster.start(follower);
     cluster.assert_commits();
-    let newest = cluster.role(leader).applied;
+    let newest = cluster.applied(leader);
     cluster.wait_applied(follower, newest);
 
     cluster.kill(follower);
@@ -126,7 +126,7 @@ fn stale_follower_store_does_not_crash_leader() {
     cluster.wait_role(follower, "hears the leader", |role| role.leader.is_some());
     cluster.assert_leader_stable(leader, term, Duration::from_secs(1));
     cluster.assert_commits();
-    let behind = cluster.role(follower).applied;
+    let behind = cluster.applied(follower);
     assert!(
         behind < newest,
         "{behind} of {newest}: it must lose its store first"
@@ -166,7 +166,7 @@ fn a_member_that_was_away_and_a_new_one_get_a_snapshot() {
     for _ in 0..600 {
         cluster.assert_commits();
     }
-    let applied = cluster.role(leader).applied;
+    let applied = cluster.applied(leader);
     let purged = cluster.node(leader).store().log_bounds().0.unwrap();
     assert!(purged.index > 100, "nothing was purged: {purged}");
 

@@ -3,7 +3,6 @@
 mod failover;
 mod process;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -176,7 +175,7 @@ impl Pooler {
     }
 
     /// Keeps a running PgBouncer's files current, and pauses it for switchovers.
-    async fn supervise(&mut self, process: &mut PoolerProcess) -> anyhow::Result<Infallible> {
+    async fn supervise(&mut self, process: &mut PoolerProcess) -> anyhow::Result<!> {
         let console = tokio::select! {
             console = self.console() => console?,
             why = process.wait_for_exit() => bail!("{why}"),

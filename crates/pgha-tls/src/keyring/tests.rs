@@ -168,7 +168,7 @@ async fn a_person_cannot_pass_for_a_member() {
         signatures: Arc::clone(&n3.keys.get().accepted[0].members),
         trusted: None,
     });
-    let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let server = ServerConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
         .with_protocol_versions(&[&TLS13])
         .expect("offered")
         .with_client_cert_verifier(verifier)

@@ -78,7 +78,7 @@ pub(super) fn claim(variables: &Variables) -> anyhow::Result<(MemberDir, Flock<F
         let name = format!("{kind}-{number}");
         let directory = volume.join(&name);
         if let Some(lock) = try_lock(&directory)? {
-            let name = Some(name).filter(|_| shares || variables.is_standalone());
+            let name = (shares || variables.is_standalone()).then_some(name);
             return Ok((MemberDir { directory, name }, lock));
         }
     }

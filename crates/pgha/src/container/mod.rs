@@ -11,7 +11,6 @@ pub(crate) mod secret;
 mod variables;
 mod volume;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
 use std::net::ToSocketAddrs as _;
@@ -72,7 +71,7 @@ fn exec_command(command: &[OsString]) -> ExitCode {
 }
 
 /// Prepares the volume and the environment, then replaces this process with the sidecar.
-fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<Infallible> {
+fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<!> {
     let mut variables = Variables::from_env()?;
     variables.read_files(compat::file_variable_names(&variables))?;
     variables.set_data(&volume::find(&variables)?);

@@ -186,7 +186,7 @@ impl ProxyArgs {
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, Command, FromArgMatches as _};
+    use clap::{Command, FromArgMatches as _};
 
     use super::*;
 

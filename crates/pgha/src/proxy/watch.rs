@@ -1,7 +1,6 @@
 //! Polls the members and updates the routes.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,7 +36,7 @@ pub(super) async fn watch(
     routes: watch::Sender<Arc<Routes>>,
     members: watch::Sender<Vec<MemberAddress>>,
     manager: Option<&ServiceManager>,
-) -> Infallible {
+) -> ! {
     let (updates, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let sender = updates.clone();
     let _resolving = AbortOnDropHandle::new(tokio::spawn(async move {

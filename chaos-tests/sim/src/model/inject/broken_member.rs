@@ -8,7 +8,7 @@ use pgha_core::decide::StopMode;
 use pgha_core::free_space::FreeSpace;
 use pgha_core::{Epoch, Fitness, MemberKind, MemberName};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::faults::fault::PermanentFault;
 use crate::model::World;

@@ -1,6 +1,6 @@
 //! Healing of faults.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::fault::Heal;
 use crate::model::World;

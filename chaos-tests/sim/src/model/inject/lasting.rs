@@ -1,7 +1,7 @@
 //! The faults of a liveness run. A core of members heals, and every other fault lasts (P22).
 
 use pgha_core::MemberKind;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::faults::link_cases::LinkCase;

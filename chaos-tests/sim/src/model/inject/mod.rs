@@ -7,7 +7,7 @@ mod hiccup;
 pub mod lasting;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::faults::fault::{Fault, Heal};
 use crate::faults::profile::PlannedFault;

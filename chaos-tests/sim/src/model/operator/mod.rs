@@ -14,7 +14,7 @@ use pgha_core::journal::Cause;
 use pgha_core::operation::Change;
 use pgha_core::parts::ENTRY_BYTES_MAX;
 use pgha_core::{Command, Level, MemberKind, Reason};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::fault::Fault;
 use crate::model::World;

@@ -4,7 +4,7 @@
 use pgha_core::operation::{Change, Maintenance, Operation, RequestId, Scheduled};
 use pgha_core::settings::OnDivergence;
 use pgha_core::{Command, Member, MemberKind, MemberName, Secret, Source, Tags};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::faults::fault::{Fault, OPERATOR};
 use crate::kinds::Kind;

@@ -8,7 +8,7 @@ use pgha_core::journal::Restore;
 use pgha_core::lineage::WalRange;
 use pgha_core::operation::{Change, Update};
 use pgha_core::{Command, MemberKind};
-use rand::Rng;
+use rand::RngExt;
 
 use super::records::track;
 use crate::model::World;

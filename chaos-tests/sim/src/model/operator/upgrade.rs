@@ -3,7 +3,7 @@
 use pgha_core::major_upgrade::{AcceptedDifferences, RowCheck, Stage, UpgradeStep};
 use pgha_core::operation::Change;
 use pgha_core::{Level, MemberKind, MemberName};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::Event;

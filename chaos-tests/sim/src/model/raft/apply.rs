@@ -3,7 +3,7 @@
 
 use pgha_core::decide::{RaftFacts, RaftView};
 use pgha_core::{ClusterState, Mono, Phase, RaftId};
-use rand::Rng;
+use rand::RngExt;
 
 use super::Entry;
 use crate::model::World;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::RaftId;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Entry, Membership};
 use crate::model::World;

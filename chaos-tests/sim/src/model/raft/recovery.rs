@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::command::Recover;
 use pgha_core::{Command, Fitness, Generation, MemberKind, Phase};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Entry, Membership};
 use crate::faults::fault::Heal;

@@ -2,7 +2,7 @@
 
 use pgha_core::Phase;
 use pgha_core::major_upgrade::{ShadowState, Upgrade};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Shadow, ShadowWork, caught_up_state};
 use crate::model::World;

@@ -7,7 +7,7 @@
 use pgha_core::journal::Cause;
 use pgha_core::major_upgrade::{ComparisonResult, CutoverProof, ShadowState, Upgrade};
 use pgha_core::{Lsn, Phase, SystemIdentifier, TimelineId};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Shadow, ShadowWork, caught_up_state};
 use crate::model::World;

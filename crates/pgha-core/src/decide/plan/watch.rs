@@ -106,8 +106,8 @@ fn journal_losses(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decis
     let mut reported = reports.all_fresh().filter_map(|report| {
         let (epoch, range) = report.lost?;
         let by = report.name.clone();
-        Some(Command::Lost { epoch, range, by })
-            .filter(|_| !input.state.has_journaled(epoch, &range, &report.name))
+        let is_new = !input.state.has_journaled(epoch, &range, &by);
+        is_new.then_some(Command::Lost { epoch, range, by })
     });
     let mut counted = reports.all_fresh().filter_map(|report| {
         let (epoch, commits) = report.lost_commits?;

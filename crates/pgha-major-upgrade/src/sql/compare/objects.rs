@@ -165,7 +165,7 @@ mod tests {
             };
             let object = Object {
                 properties: vec![("owner".to_owned(), (*owner).to_owned())],
-                definition: Some(definition).filter(|_| !query.is_empty()),
+                definition: (!query.is_empty()).then_some(definition),
             };
             ((*name).to_owned(), object)
         };

@@ -1,6 +1,5 @@
 //! Tests that a late reply does not affect the next request.
 
-use openraft::CommittedLeaderId;
 use openraft::raft::AppendEntriesRequest;
 use pgha_core::{ClusterId, StoreId};
 use pgha_proto::v1::raft_server::{Raft, RaftServer};
@@ -11,7 +10,7 @@ use tonic::{Response, Streaming};
 use super::*;
 use crate::clock::APPEND_TIMEOUT;
 use crate::network::channels::{Replies, serve_appends};
-use crate::types::{Binding, LogId};
+use crate::types::{Binding, entry_id};
 
 /// Answers the first request when the test lets it, and no other.
 #[derive(Default)]
@@ -35,9 +34,7 @@ impl Raft for LateServer {
                     std::future::pending::<()>().await;
                 }
                 answers.notified().await;
-                Ok(codec::append_reply_to_proto(
-                    &AppendEntriesResponse::Success,
-                ))
+                Ok(codec::append_reply_to_proto(&Ok(None), None))
             }
         });
         Ok(Response::new(replies))
@@ -116,7 +113,7 @@ async fn late_reply_is_not_matched_to_next_request() {
     for index in [1, 2] {
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
-            prev_log_id: Some(LogId::new(CommittedLeaderId::new(1, 1), index)),
+            prev_log_id: Some(entry_id(1, 1, index)),
             entries: Vec::new(),
             leader_commit: None,
         };

@@ -80,14 +80,14 @@ prop_compose! {
     }
 }
 
-fn entry() -> impl Strategy<Value = EntryPayload<TypeConfig>> {
+fn entry() -> impl Strategy<Value = EntryPayload<Command, Membership>> {
     let command = any::<(u64, String)>().prop_map(|(epoch, why)| {
         let epoch = Epoch(epoch);
         EntryPayload::Normal(Command::HandoverEnd { epoch, why })
     });
     let membership = prop::collection::btree_set(1..6_u64, 1..4).prop_map(|voters| {
         let nodes: BTreeMap<u64, Peer> = (1..6).map(|id| (id, Peer::default())).collect();
-        EntryPayload::Membership(Membership::new(vec![voters], nodes))
+        EntryPayload::Membership(Membership::new(vec![voters], nodes).unwrap())
     });
     prop_oneof![Just(EntryPayload::Blank), command, membership]
 }
@@ -188,14 +188,20 @@ proptest! {
         if let Ok(decoded) = vote_reply_from_proto(&reply) {
             prop_assert_eq!(vote_reply_to_proto(&decoded), reply);
         }
+        let heartbeat = AppendRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
         for outcome in [
             None,
             last_log.map(v1::append_reply::Outcome::PartialSuccess),
             vote.map(v1::append_reply::Outcome::HigherVote),
         ] {
             let reply = v1::AppendReply { outcome };
-            if let Ok(decoded) = append_reply_from_proto(&reply) {
-                prop_assert_eq!(append_reply_to_proto(&decoded), reply);
+            if let Ok(decoded) = append_reply_from_proto(&reply, &heartbeat) {
+                prop_assert_eq!(append_reply_to_proto(&decoded, None), reply);
             }
         }
     }

@@ -9,7 +9,6 @@ use crate::types::StoredMembership;
 fn sample() -> SnapshotFile {
     SnapshotFile {
         meta: SnapshotMeta {
-            snapshot_id: "T1-N1.5".to_owned(),
             ..SnapshotMeta::default()
         },
         state: b"{\"a\":1}\n{}".to_vec(),
@@ -21,14 +20,12 @@ prop_compose! {
         last_log_id in option::of(log_id()),
         membership_log_id in option::of(log_id()),
         membership in membership(),
-        text: String,
         state in prop::collection::vec(prop_oneof![1 => Just(b'\n'), 9 => any::<u8>()], 0..60),
     ) -> SnapshotFile {
         SnapshotFile {
             meta: SnapshotMeta {
                 last_log_id,
                 last_membership: StoredMembership::new(membership_log_id, membership),
-                snapshot_id: text,
             },
             state,
         }

@@ -13,7 +13,7 @@ use crate::types::{Entry, Vote};
 use openraft::EntryPayload;
 use pgha_core::{Command, Epoch};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Everything that a store must preserve.
 #[derive(Debug, PartialEq)]

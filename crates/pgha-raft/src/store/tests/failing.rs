@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::CommittedLeaderId;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
 use pgha_core::Epoch;
 use tempfile::TempDir;
 
@@ -17,7 +16,7 @@ use crate::store::tests::{
     temp_store_path,
 };
 use crate::store::{Store, StoreError};
-use crate::types::{LogId, StorageError, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote, entry_id};
 
 #[tokio::test]
 async fn acknowledges_nothing_after_a_failed_write() {
@@ -129,11 +128,13 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
 struct OnDisk;
 
 impl StoreBuilder<TypeConfig, Store, StateMachine, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, Store, StateMachine), StorageError> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, Store, StateMachine), openraft::StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("raft")).unwrap();
         // The suite purges without a snapshot.
-        let covers_all = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+        let covers_all = entry_id(u64::MAX, u64::MAX, u64::MAX);
         store
             .inner
             .snapshot_last_log_id
@@ -143,7 +144,7 @@ impl StoreBuilder<TypeConfig, Store, StateMachine, TempDir> for OnDisk {
     }
 }
 
-#[test]
-fn openraft_suite() {
-    Suite::test_all(OnDisk).unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn openraft_suite() {
+    Suite::test_all(OnDisk).await.unwrap();
 }

@@ -14,7 +14,7 @@ use crate::types::{Entry, Membership, Peer, SnapshotMeta, StoredMembership};
 
 fn membership(sets: &[&[u64]]) -> Membership {
     let sets = sets.iter().map(|set| set.iter().copied().collect());
-    Membership::new(sets.collect(), None)
+    Membership::new_with_defaults(sets.collect(), [])
 }
 
 fn entry(term: u64, index: u64, sets: &[&[u64]]) -> Entry {
@@ -81,7 +81,7 @@ async fn a_learner_is_a_member_and_no_voter() {
     let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let peers: BTreeMap<u64, Peer> = (1..=4).map(|id| (id, Peer::default())).collect();
-    let with_learner = Membership::new(vec![[1, 2, 3].into()], peers);
+    let with_learner = Membership::new(vec![[1, 2, 3].into()], peers).unwrap();
     let entry = Entry {
         log_id: log_id(1, 0),
         payload: EntryPayload::Membership(with_learner),
@@ -117,7 +117,6 @@ async fn purged_membership_comes_from_snapshot_and_survives_restart() {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, 1)),
         last_membership: of_four,
-        ..SnapshotMeta::default()
     };
     let state = b"{}".to_vec();
     store

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use pgha_core::{Generation, RaftId};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use super::disk::{Disk, DiskError, KeyChange, Record};
 use super::{SnapshotFile, Store, StoreError, StoreFailure};
 use crate::tests::child;
-use crate::types::{Binding, Entry, FormedMember, LogId, SnapshotMeta};
+use crate::types::{Binding, Entry, FormedMember, LogId, SnapshotMeta, entry_id};
 
 /// A disk that calls `before_commit`, which can delay or fail a commit.
 struct Hooked<F> {
@@ -129,7 +129,7 @@ pub(super) fn print_acked(what: impl Display) {
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    entry_id(term, 1, index)
 }
 
 pub(super) fn blank(term: u64, index: u64) -> Entry {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use openraft::EntryPayload;
-use openraft::storage::RaftLogStorage;
+use openraft::RaftLogReader as _;
 use pgha_core::{Command, Epoch, Generation, Level, Lsn};
 
 use crate::store::tests::{append, binding, blank, log_id, save_snapshot, temp_store_path};

@@ -36,7 +36,12 @@ async fn content(store: &Store) -> Value {
     let first = snapshot_end.map_or(0, |snapshot_end| snapshot_end.index + 1);
     if let Some(committed) = store.committed() {
         let entries = store.entries(first..=committed.index);
-        machine.apply(entries).await.unwrap();
+        machine
+            .apply(tokio_stream::iter(
+                entries.into_iter().map(|it| Ok((it, None))),
+            ))
+            .await
+            .unwrap();
     }
     let view = view.borrow().clone();
     let voters = store.membership().borrow().clone();

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use pgha_core::{Epoch, Generation, RaftId};
 use proptest::option;
 use proptest::prelude::*;
 
 use super::commands::any_command;
 use crate::store::image::Head;
-use crate::types::{Binding, Entry, FormedMember, LogId, Membership, Peer, Vote};
+use crate::types::{Binding, Entry, FormedMember, LogId, Membership, Peer, Vote, entry_id};
 
 /// Generates numbers, favouring boundary values.
 pub(crate) fn number() -> impl Strategy<Value = u64> {
@@ -17,8 +17,7 @@ pub(crate) fn number() -> impl Strategy<Value = u64> {
 }
 
 pub(crate) fn log_id() -> impl Strategy<Value = LogId> {
-    (number(), number(), number())
-        .prop_map(|(term, node, index)| LogId::new(CommittedLeaderId::new(term, node), index))
+    (number(), number(), number()).prop_map(|(term, node, index)| entry_id(term, node, index))
 }
 
 fn vote() -> impl Strategy<Value = Vote> {
@@ -80,7 +79,7 @@ pub(crate) fn membership() -> impl Strategy<Value = Membership> {
         };
         let all: BTreeSet<u64> = sets.iter().flatten().copied().collect();
         let nodes: BTreeMap<u64, Peer> = all.into_iter().map(|id| (id, peer.clone())).collect();
-        Membership::new(sets, nodes)
+        Membership::new(sets, nodes).unwrap()
     })
 }
 
