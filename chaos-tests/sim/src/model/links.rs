@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::MemberName;
-use pgha_core::decide::{LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT};
+use pgha_core::decide::{LINK_TEST_TIMEOUT, link_test_interval};
 pub use pgha_core::report::Port;
 
 use crate::model::World;
@@ -48,9 +48,9 @@ impl World {
     pub(crate) fn test_links(&mut self, node: usize, members: &[MemberName]) {
         let now = self.nodes[node].now(self.now);
         let sidecar = self.nodes[node].sidecar.as_mut();
-        let Some(sidecar) = sidecar
-            .filter(|it| !members.is_empty() && now >= it.links_tested_at + LINK_TEST_INTERVAL)
-        else {
+        let Some(sidecar) = sidecar.filter(|it| {
+            !members.is_empty() && now >= it.links_tested_at + link_test_interval(members.len())
+        }) else {
             return;
         };
         sidecar.links_tested_at = now;

@@ -8,13 +8,17 @@ use crate::Level;
 use crate::report::Links;
 use crate::state::Phase;
 
-/// The time between two test connections to a port.
-pub const LINK_TEST_INTERVAL: Duration = Duration::from_millis(200);
 /// A test connection fails after this time plus [`super::Local::latency`]. TCP repeats a lost SYN
 /// only after a second, so this shows packet loss too.
 pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a failed test counts, from its start.
 pub(super) const FAILURE_MEMORY: Duration = Duration::from_secs(1);
+
+/// The time between two test connections to a port, if so many members are tested. A large cluster
+/// has more witnesses, so each tests less often. A lasting failure is still reported without a gap.
+pub fn link_test_interval(members: usize) -> Duration {
+    Duration::from_millis(40 * members.clamp(5, 15) as u64)
+}
 
 /// This member's links, without its own offer.
 pub(super) fn report(input: &Input<'_>) -> Option<Links> {
@@ -67,6 +71,17 @@ pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
     if is_in_doubt && input.is_quorum(|it| it == me || input.fresh(it).is_some()) {
         let names = state.data_members().map(|(name, _)| name);
         decision.tests_links = names.filter(|name| *name != me).cloned().collect();
-        decision.wake(input.now, input.now + LINK_TEST_INTERVAL);
+        let interval = link_test_interval(decision.tests_links.len());
+        decision.wake(input.now, input.now + interval);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_remembered_until_the_next_test_has_failed() {
+        assert!(link_test_interval(usize::MAX) + LINK_TEST_TIMEOUT < FAILURE_MEMORY);
     }
 }

@@ -58,7 +58,7 @@ pub use drain::{DRAIN_TIMEOUT, IDLE_MIN};
 pub use handover::pools_paused_for;
 pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
-pub use links::{LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT};
+pub use links::{LINK_TEST_TIMEOUT, link_test_interval};
 pub use local::{
     AbandonedRecord, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
     Local, LocalGrant, ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pgha_core::decide::{LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT};
+use pgha_core::decide::{LINK_TEST_TIMEOUT, link_test_interval};
 use pgha_core::report::Port;
 use pgha_core::{ClusterState, MemberName};
 use pgha_guard::clock;
@@ -19,7 +19,7 @@ impl Agent {
     pub(super) fn test_links(&mut self, state: &ClusterState, members: &[MemberName]) {
         let (now, (tested_at, pending)) = (clock::now(), &mut self.link_tests);
         if members.is_empty()
-            || now < *tested_at + LINK_TEST_INTERVAL
+            || now < *tested_at + link_test_interval(members.len())
             || Arc::strong_count(pending) > PENDING_MAX
         {
             return;
