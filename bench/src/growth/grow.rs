@@ -17,6 +17,8 @@ const TABLES_PER_TRANSACTION: usize = 1000;
 const MEGABYTES_PER_SCALE: usize = 15;
 const CONSUMER_INTERVAL: Duration = Duration::from_secs(3);
 const CHANGES_PER_SAMPLE: usize = 150;
+/// A primary that lasts for a second archives nothing, so WAL piles up.
+const CHANGES_PER_ARCHIVING: usize = 50;
 
 pub(super) async fn to(
     subject: &mut Subject,
@@ -98,6 +100,9 @@ async fn change_primary(
             subject.cluster.restart_stopped()?;
         } else {
             switch_over(subject).await?;
+        }
+        if change % CHANGES_PER_ARCHIVING == 0 {
+            wait::until("the archive", TIMEOUT, || subject.ctl("backup check")).await?;
         }
         if change % CHANGES_PER_SAMPLE == 0 || change == count {
             let sidecar = subject.cluster.member("n3")?.sidecar_pid()?;
