@@ -138,6 +138,28 @@ pub(super) fn median(samples: &[f64]) -> Option<f64> {
     Some(f64::midpoint(lower, upper))
 }
 
+pub(crate) fn one_line(figure: &Figure) -> String {
+    let value = |value: Option<f64>| value.map_or_else(String::new, |v| show(figure.unit, v));
+    format!(
+        "{}: median {}, worst {}",
+        figure.title,
+        value(figure.median()),
+        value(figure.worst())
+    )
+}
+
+pub(crate) fn show(unit: Unit, value: f64) -> String {
+    match unit {
+        Unit::Seconds => format!("{value:.3} s"),
+        Unit::Count => format!("{value:.0}"),
+        Unit::Bytes if value >= 1024.0 * 1024.0 => format!("{:.1} MiB", value / 1024.0 / 1024.0),
+        Unit::Bytes => format!("{:.1} KiB", value / 1024.0),
+        Unit::Percent => format!("{value:.2} %"),
+        Unit::Ratio => format!("{value:.2} x"),
+        Unit::Microseconds => format!("{value:.1} us"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,7 +11,7 @@ use pgha_harness::results::{Machine, save, table_of, timestamp};
 use serde::Serialize;
 
 use crate::compare::{Comparison, Profile, readers, reconnect, standbys, tpcb};
-use crate::figures::{Better, Figure, Unit};
+use crate::figures::{Better, Figure, Unit, one_line, show};
 use crate::{Plan, failover, floor, growth, idle, scale, sync_modes, three_members, throughput};
 
 /// Everything measured in one run.
@@ -140,16 +140,6 @@ impl Report {
     }
 }
 
-pub(super) fn one_line(figure: &Figure) -> String {
-    let value = |value: Option<f64>| value.map_or_else(String::new, |v| show(figure.unit, v));
-    format!(
-        "{}: median {}, worst {}",
-        figure.title,
-        value(figure.median()),
-        value(figure.worst())
-    )
-}
-
 /// `seen 2, fenced 31 (+29), released 33 (+2) ...`
 fn steps(figure: &Figure) -> String {
     let mut before = 0.0;
@@ -159,18 +149,6 @@ fn steps(figure: &Figure) -> String {
         text
     });
     parts.collect::<Vec<_>>().join(", ")
-}
-
-fn show(unit: Unit, value: f64) -> String {
-    match unit {
-        Unit::Seconds => format!("{value:.3} s"),
-        Unit::Count => format!("{value:.0}"),
-        Unit::Bytes if value >= 1024.0 * 1024.0 => format!("{:.1} MiB", value / 1024.0 / 1024.0),
-        Unit::Bytes => format!("{:.1} KiB", value / 1024.0),
-        Unit::Percent => format!("{value:.2} %"),
-        Unit::Ratio => format!("{value:.2} x"),
-        Unit::Microseconds => format!("{value:.1} us"),
-    }
 }
 
 /// The load average of one minute.

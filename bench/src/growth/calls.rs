@@ -12,10 +12,9 @@ use pgha_harness::member::Component;
 use pgha_harness::options::ClusterOptions;
 use pgha_harness::{checker, http, pgbench, process, wait};
 
-use super::{Background, Dimension, Sink, Subject, grow, seconds};
+use super::{Background, Dimension, Sink, Subject, TIMEOUT, grow, seconds};
 use crate::failover::check_no_loss;
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(1200);
 const ROUNDS: usize = 3;
 /// Rows before and after a change of primary.
 const ROWS: usize = 50;

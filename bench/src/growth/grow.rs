@@ -7,8 +7,7 @@ use anyhow::Context;
 use pgha_harness::member::Component;
 use pgha_harness::{pgbench, process, wait};
 
-use super::calls::TIMEOUT;
-use super::{Background, Dimension, Sink, Subject, seconds};
+use super::{Background, Dimension, Sink, Subject, TIMEOUT, seconds};
 use crate::failover::check_no_loss;
 use crate::{Figure, Unit};
 

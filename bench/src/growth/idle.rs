@@ -8,8 +8,7 @@ use pgha_harness::process;
 use pgha_harness::sql::Session;
 use tokio::time::{Instant, sleep};
 
-use super::calls::TIMEOUT;
-use super::{Sink, Subject};
+use super::{Sink, Subject, TIMEOUT};
 use crate::idle::total_cpu_time;
 use crate::{Figure, Unit};
 

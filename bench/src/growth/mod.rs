@@ -5,7 +5,7 @@ mod grow;
 mod idle;
 
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
@@ -13,8 +13,10 @@ use pgha_harness::cluster::Cluster;
 use pgha_harness::load::{Load, LoadOptions};
 use pgha_harness::options::ClusterOptions;
 
-use crate::report::one_line;
+use crate::figures::one_line;
 use crate::{Figure, Plan, Unit};
+
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// What grows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -139,7 +141,7 @@ impl Subject {
 
     /// Waits until every member is healthy.
     async fn wait(&self) -> anyhow::Result<()> {
-        self.cluster.wait_healthy(calls::TIMEOUT).await?;
+        self.cluster.wait_healthy(TIMEOUT).await?;
         self.ctl("wait").await.map(drop)
     }
 
@@ -148,7 +150,7 @@ impl Subject {
     fn client(&mut self, except: &[&str], interval_ms: u64) -> anyhow::Result<Load> {
         self.writers += 1;
         Ok(Load::resume(LoadOptions {
-            interval: std::time::Duration::from_millis(interval_ms),
+            interval: Duration::from_millis(interval_ms),
             positions: false,
             ..LoadOptions::new(self.writers, self.cluster.read_write_except(except)?)
         }))

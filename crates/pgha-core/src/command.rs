@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::notification::Notification;
 use crate::operation::{Change, Operation, Update};
-use crate::parts::Part;
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
@@ -374,6 +373,19 @@ pub struct Opened {
     pub history_prefix: u32,
     /// Times since the fault was seen.
     pub steps: Vec<TimedStep>,
+}
+
+/// See [`Command::Part`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Identifies the command, because an interrupted proposal may continue after another began.
+    pub digest: u64,
+    /// Counted from 0.
+    pub number: usize,
+    /// The number of parts.
+    pub count: usize,
+    /// A piece of the command's JSON, which may contain passwords.
+    pub text: Secret,
 }
 
 impl std::fmt::Display for Command {

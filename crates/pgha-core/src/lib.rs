@@ -28,7 +28,6 @@ mod member;
 pub mod membership;
 pub mod notification;
 pub mod operation;
-pub mod parts;
 pub mod profile;
 mod reason;
 pub mod report;

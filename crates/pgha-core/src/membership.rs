@@ -17,8 +17,6 @@ use crate::{ClusterState, Level, Member, MemberName, RaftId};
 
 pub use placement::balanced_count;
 
-/// Each member sends its reports to every other, and one Raft entry lists them all.
-pub const MEMBERS_MAX: usize = 50;
 /// More voters make every entry slower and nothing safer.
 pub const VOTERS_MAX: usize = 7;
 /// A voter that has been silent this long loses its vote. This is longer than a host takes to boot.

@@ -48,7 +48,7 @@ pub enum Failure {
         /// The Raft leader.
         member: String,
         /// The sizes.
-        error: pgha_core::parts::TooLarge,
+        error: pgha_core::state::parts::TooLarge,
     },
     /// A member leads a quorum of a superseded generation (P9).
     #[error("{member} leads generation {generation}, which is over")]

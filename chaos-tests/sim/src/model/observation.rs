@@ -7,8 +7,8 @@ use pgha_core::continuity::Change;
 use pgha_core::decide::Action;
 use pgha_core::lease::Renewal;
 use pgha_core::membership::Presence;
-use pgha_core::parts::TooLarge;
 use pgha_core::report::MemberReport;
+use pgha_core::state::parts::TooLarge;
 use pgha_core::{ClusterState, Epoch, Level, Lsn, RaftId, Reason};
 
 use crate::model::World;

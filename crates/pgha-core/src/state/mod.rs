@@ -7,6 +7,7 @@ mod major_upgrade;
 mod notifications;
 mod operation;
 mod parameters;
+pub mod parts;
 mod primary_change;
 mod records;
 mod recover;
@@ -25,14 +26,13 @@ use crate::discarded::DiscardedWal;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::major_upgrade::{LostRollback, Upgrade};
-use crate::membership::MEMBERS_MAX;
 use crate::notification::Notifications;
 use crate::operation::{Event, Operations, Removed, Scheduled, SlotMade};
-use crate::parts::PartialCommand;
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
     Source, StartKind, SystemIdentifier, TimelineId,
 };
+use parts::PartialCommand;
 
 pub use refusal::{Applied, Refusal};
 pub use replication_limit::REPLICATION_LIMIT_MIN;
@@ -40,6 +40,9 @@ pub use synchronous::Synchronous;
 
 #[cfg(test)]
 mod tests;
+
+/// Each member sends its reports to every other, and one Raft entry lists them all.
+pub const MEMBERS_MAX: usize = 50;
 
 /// Everything that the members agree on. Changed by [`ClusterState::apply`] alone.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -268,7 +268,7 @@ pub enum ProposeError {
     },
     /// Nothing was written.
     #[error(transparent)]
-    TooLarge(#[from] pgha_core::parts::TooLarge),
+    TooLarge(#[from] pgha_core::state::parts::TooLarge),
     /// Raft has stopped on this member, and the process has to exit.
     #[error("Raft has stopped on this member: {0}")]
     Fatal(String),

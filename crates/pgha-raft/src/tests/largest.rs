@@ -9,10 +9,10 @@ use pgha_core::discarded::DiscardedWal;
 use pgha_core::drill::{Application, DrillReport, Switchover};
 use pgha_core::journal::{Cause, Evidence};
 use pgha_core::lineage::{TIMELINES_MAX, WalRange};
-use pgha_core::membership::MEMBERS_MAX;
 use pgha_core::operation::{Change, Operation};
 use pgha_core::report::MemberReport;
 use pgha_core::settings::SETTINGS_BYTES_MAX;
+use pgha_core::state::MEMBERS_MAX;
 use pgha_core::{
     Addresses, ClusterState, Command, Consent, Epoch, Generation, Level, Lsn, Member, MemberKind,
     MemberName, Nonce, RaftId, Secret, Settings, Source, SourceHistory, SourceStatus,
@@ -262,6 +262,6 @@ fn the_most_members_and_timelines_fit_every_command_and_report() {
     let entry = transfer(EntryPayload::Membership(membership));
     // No entry is larger, and a request carries many.
     let bytes = serde_json::to_vec(&entry).unwrap().len();
-    assert!(bytes > pgha_core::parts::ENTRY_BYTES_MAX);
+    assert!(bytes > pgha_core::state::parts::ENTRY_BYTES_MAX);
     assert!(bytes * (ENTRIES_PER_APPEND as usize) < MESSAGE_BYTES_MAX);
 }

@@ -12,7 +12,7 @@ use pgha_core::command::Revoke;
 use pgha_core::decide::Tree;
 use pgha_core::journal::Cause;
 use pgha_core::operation::Change;
-use pgha_core::parts::ENTRY_BYTES_MAX;
+use pgha_core::state::parts::ENTRY_BYTES_MAX;
 use pgha_core::{Command, Level, MemberKind, Reason};
 use rand::RngExt;
 

@@ -241,7 +241,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             value: yes.then(|| text.into()),
         },
         Some(Command::LocalCommits { .. }) => Command::RaiseReplicationLimit(number as u32),
-        Some(Command::RaiseReplicationLimit(_)) => Command::Part(pgha_core::parts::Part {
+        Some(Command::RaiseReplicationLimit(_)) => Command::Part(pgha_core::command::Part {
             digest: number,
             number: number as usize,
             count: number as usize,

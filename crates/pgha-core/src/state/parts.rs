@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::command::Part;
 use crate::{Command, Level, Refusal, Secret};
 
 /// The maximum size of an entry's command as JSON. Store records may be four times as large, so
@@ -17,19 +18,6 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 10;
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// Quoting JSON at most doubles its size. The rest is for the other fields of a [`Part`].
 const PART_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2 - 128;
-
-/// See [`Command::Part`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
-    /// Identifies the command, because an interrupted proposal may continue after another began.
-    pub digest: u64,
-    /// Counted from 0.
-    pub number: usize,
-    /// The number of parts.
-    pub count: usize,
-    /// A piece of the command's JSON, which may contain passwords.
-    pub text: Secret,
-}
 
 /// A command cannot be written to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
