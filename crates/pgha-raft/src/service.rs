@@ -119,7 +119,8 @@ impl Raft for RaftService {
             };
             return Ok(Response::new(codec::vote_reply_to_proto(&refusal)));
         }
-        // The only way to override openraft's own lease.
+        // The only way to override openraft's own lease. The published vote is the last stored one,
+        // so the override fails only while a newer leader's vote is being stored.
         rpc.leadership_transfer_from = Some(core.server_metrics().vote);
         let response = core.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(codec::vote_reply_to_proto(&response)))

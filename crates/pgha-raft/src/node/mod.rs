@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ReadPolicy};
 use pgha_core::{Applied, Command, Generation, Level, MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
-use crate::clock;
+use crate::clock::{self, HEARTBEAT_INTERVAL};
 use crate::core::{Core, Leader, ProposeError, check_leadership};
 use crate::membership::{ChangeQueue, MembershipChange, MembershipError};
 use crate::network::identity::IdentityError;
@@ -124,8 +124,12 @@ impl RaftNode {
     /// A linearizable read (Raft paper, section 8). Once a quorum has confirmed this member's
     /// leadership, returns a state that includes everything committed before the call.
     pub async fn confirm_quorum(&self, deadline: Duration) -> Result<Arc<StateView>, ProposeError> {
-        let read = self.core.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(self.extend_timeout(deadline), read).await {
+        check_leadership(&self.core)?;
+        let wait = self.extend_timeout(deadline);
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(wait);
+        let read = self.core.raft.ensure_linearizable(option);
+        // openraft does not time out while it is blocked in a write.
+        match tokio::time::timeout(wait + HEARTBEAT_INTERVAL, read).await {
             Ok(Ok(_)) => Ok(self.core.state.borrow().clone()),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),

@@ -130,7 +130,10 @@ fn refuses_commands_and_reads_until_a_quorum_is_back() {
     let read = cluster.run_on(leader, async |node| {
         node.confirm_quorum(Duration::from_secs(2)).await
     });
-    assert!(read.is_err(), "{read:?}");
+    assert!(
+        matches!(read, Err(ProposeError::NoQuorum { .. })),
+        "{read:?}"
+    );
     assert!(cluster.node(leader).quorum_age().unwrap() > LEASE);
 
     cluster.start(others[0]);
@@ -148,6 +151,20 @@ fn a_command_without_an_answer_has_an_unknown_outcome() {
     let outcome = cluster.command(leader, command("x"), waited);
     assert_eq!(outcome, Err(ProposeError::TimedOut(waited)));
     assert!(outcome.unwrap_err().is_outcome_unknown());
+}
+
+/// The lease is still running, so only the read's own heartbeats can find that the quorum is gone.
+#[test]
+fn a_read_without_an_answer_reports_the_lost_quorum() {
+    let (cluster, leader) = Cluster::with_leader();
+    cluster.isolate(leader);
+    let read = cluster.run_on(leader, async |node| {
+        node.confirm_quorum(Duration::from_millis(300)).await
+    });
+    assert!(
+        matches!(read, Err(ProposeError::NoQuorum { .. })),
+        "{read:?}"
+    );
 }
 
 #[test]
