@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use pgha_core::RaftId;
 
 use crate::clock::LEASE;
 use crate::tests::copy;
 use crate::tests::harness::Cluster;
+use crate::types::voter_sets;
 use crate::{MembershipChange, MembershipError, Peer, ProposeError};
 
 fn ids(ids: &[u64]) -> BTreeSet<RaftId> {
@@ -66,6 +68,36 @@ fn a_learner_follows_then_votes_then_leaves() {
         elsewhere,
         Err(MembershipError::Propose(ProposeError::NotLeader { .. }))
     ));
+}
+
+/// Raft needs no joint step to add or remove one voter, but the primary's lease does (P1).
+#[test]
+fn every_change_of_the_voters_has_a_joint_step() {
+    let (mut cluster, leader) = Cluster::with_leader();
+    cluster.add(4);
+    cluster.start(4);
+    for change in [
+        MembershipChange::AddLearner(RaftId(4), cluster.peer(4)),
+        MembershipChange::Promote(RaftId(4)),
+        MembershipChange::Remove(RaftId(4)),
+    ] {
+        cluster.change(leader, change).unwrap();
+    }
+    let log = cluster.node(leader).store().entries(0..=u64::MAX);
+    let mut steps = Vec::from_iter(log.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Membership(membership) => Some(voter_sets(membership)),
+        _ => None,
+    }));
+    steps.dedup();
+    let (three, four) = (|| ids(&[1, 2, 3]), || ids(&[1, 2, 3, 4]));
+    let expected = [
+        vec![three()],
+        vec![three(), four()],
+        vec![four()],
+        vec![four(), three()],
+        vec![three()],
+    ];
+    assert_eq!(steps, expected);
 }
 
 #[test]
