@@ -51,6 +51,8 @@ use_memory() {
     [ "$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)" -gt $((8 << 20)) ] || return 0
     mountpoint -q "$memory" ||
         mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null || return 0
+    # Failed or interrupted runs leave their clusters behind, which must not take this run's space.
+    mount -o "remount,size=$(($(df -k --output=used "$memory" | tail -n 1) + (8 << 20)))k" "$memory"
     export PGHA_TEST_DIR=$memory TMPDIR=$memory
     threads=$((threads + 1))
 }

@@ -295,6 +295,8 @@ async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
     disk.grow(2000)?;
     cluster.wait_recovered(1).await?;
     cluster.members[2].stop(TIMEOUT).await?;
+    // A mount point would keep the cluster's directory from being removed.
+    drop(disk);
     cluster.finish();
     Ok(())
 }
