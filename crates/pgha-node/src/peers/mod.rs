@@ -21,7 +21,8 @@ use tonic::{Response, Status};
 use crate::access::require_secret;
 use crate::store_rollback::{RollbackDetector, StoreSequence};
 use crate::wake::Wake;
-use watch::{Table, Target, Watch, store_sequence_of};
+pub use watch::ReceivedReports;
+use watch::{Table, Target, Watch};
 
 /// Member addresses by name. An address whose member is not known yet serves as its own name.
 pub type PeerAddresses = BTreeMap<MemberName, String>;
@@ -39,7 +40,7 @@ pub struct Peers {
     raft: Arc<RaftNode>,
     rollback_detector: Arc<RollbackDetector>,
     wake: Wake,
-    table: Table,
+    table: Arc<Mutex<Table>>,
     started: Mono,
     watchers: Mutex<BTreeMap<MemberName, Watcher>>,
 }
@@ -67,7 +68,7 @@ impl Peers {
             raft,
             rollback_detector,
             wake,
-            table: Table::default(),
+            table: Arc::default(),
             started: clock::now(),
             watchers: Mutex::default(),
         }
@@ -106,33 +107,19 @@ impl Peers {
 
     /// The highest sequence reported for this store.
     pub fn store_sequence(&self, store: &StoreId) -> Option<StoreSequence> {
-        store_sequence_of(&self.table, store)
+        self.table.lock().store_sequence(store)
     }
 
     /// The last report of every member that has ever reported to this process.
-    pub fn reports(&self) -> BTreeMap<MemberName, ReceivedReport> {
-        let table = self.table.lock();
-        table
-            .iter()
-            .filter_map(|(name, peer)| {
-                let report = peer.report.clone()?;
-                let received = ReceivedReport {
-                    report,
-                    at: peer.at,
-                    sent: peer.sent,
-                    since: peer.since,
-                    refused_at: peer.refused_at,
-                };
-                Some((name.clone(), received))
-            })
-            .collect()
+    pub fn reports(&self) -> ReceivedReports {
+        Arc::clone(&self.table.lock().reports)
     }
 
     /// What a member waits for or refuses as the Raft leader, if its last report is younger than
     /// `age`.
     pub fn cluster_reason(&self, leader: &MemberName, age: Duration) -> Option<v1::ClusterReason> {
         let table = self.table.lock();
-        let peer = table.get(leader)?;
+        let peer = table.peers.get(leader)?;
         if clock::now().since(peer.at) >= age {
             return None;
         }
@@ -144,7 +131,7 @@ impl Peers {
     /// The errors returned at the addresses of members that are not reporting.
     pub fn peer_errors(&self) -> BTreeMap<MemberName, String> {
         let table = self.table.lock();
-        let answers = table.iter();
+        let answers = table.peers.iter();
         answers
             .filter_map(|(name, peer)| Some((name.clone(), peer.last_error.clone()?)))
             .collect()
@@ -185,7 +172,7 @@ pub async fn ask_peers(
 /// A snapshot of the latest report of each member.
 pub struct LatestReports {
     own: Option<MemberReport>,
-    received: BTreeMap<MemberName, ReceivedReport>,
+    received: ReceivedReports,
     /// The errors returned at the addresses of members that are not reporting.
     answers: BTreeMap<MemberName, String>,
     watched_since: Mono,

@@ -38,14 +38,13 @@ fn next_retry_delay(last: Duration, lasted: Duration) -> Duration {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerState {
-    pub(super) report: Option<MemberReport>,
     /// The highest store sequence that the member has reported.
     store_sequence: Option<StoreSequence>,
     /// Its store is an old copy.
     rolled_back: bool,
     pub(super) at: Mono,
-    pub(super) sent: SendTime,
-    pub(super) since: Mono,
+    sent: SendTime,
+    since: Mono,
     pub(super) refused_at: Option<Mono>,
     /// The error returned at the member's address while it is not reporting. The address may now
     /// belong to another process.
@@ -85,7 +84,45 @@ impl PeerState {
     }
 }
 
-pub(super) type Table = Arc<Mutex<BTreeMap<MemberName, PeerState>>>;
+/// The last report of each member.
+pub type ReceivedReports = Arc<BTreeMap<MemberName, ReceivedReport>>;
+
+#[derive(Default)]
+pub(super) struct Table {
+    pub(super) peers: BTreeMap<MemberName, PeerState>,
+    /// Each report causes a decision that reads all of them, so readers share one copy.
+    pub(super) reports: ReceivedReports,
+}
+
+impl Table {
+    fn peer(&mut self, name: &MemberName) -> &mut PeerState {
+        self.peers.entry(name.clone()).or_default()
+    }
+
+    /// Shows readers the times of the member's contact, with `update` or else its last report.
+    fn publish(&mut self, name: &MemberName, update: Option<MemberReport>) {
+        let reports = Arc::make_mut(&mut self.reports);
+        let report = update.or_else(|| Some(reports.remove(name)?.report));
+        if let Some((report, peer)) = report.zip(self.peers.get(name)) {
+            let received = ReceivedReport {
+                report,
+                at: peer.at,
+                sent: peer.sent,
+                since: peer.since,
+                refused_at: peer.refused_at,
+            };
+            reports.insert(name.clone(), received);
+        }
+    }
+
+    /// The highest sequence reported for this store.
+    pub(super) fn store_sequence(&self, store: &StoreId) -> Option<StoreSequence> {
+        let peers = self.peers.values();
+        let written = peers.filter_map(|peer| peer.store_sequence.as_ref());
+        let written = written.filter(|written| written.store == *store);
+        written.max_by_key(|written| written.sequence).cloned()
+    }
+}
 
 pub(super) struct Watch {
     pub(super) name: MemberName,
@@ -93,7 +130,7 @@ pub(super) struct Watch {
     pub(super) raft: Arc<RaftNode>,
     pub(super) rollback_detector: Arc<RollbackDetector>,
     pub(super) wake: Wake,
-    pub(super) table: Table,
+    pub(super) table: Arc<Mutex<Table>>,
 }
 
 impl Watch {
@@ -120,7 +157,7 @@ impl Watch {
         let identity = self
             .raft
             .identity_to(self.target.raft_id, Some(self.target.store_id.clone()));
-        let remembered = store_sequence_of(&self.table, &self.target.store_id);
+        let remembered = self.table.lock().store_sequence(&self.target.store_id);
         let (your_store_sequence, your_nonce) = store_rollback::to_wire(remembered.as_ref());
         let request = v1::WatchRequest {
             identity: Some(identity),
@@ -161,7 +198,7 @@ impl Watch {
         let now = clock::now();
         let update = self.target.parse_report(&self.name, by, report)?;
         let mut table = self.table.lock();
-        let peer = table.entry(self.name.clone()).or_default();
+        let peer = table.peer(&self.name);
         peer.check_store_sequence(&self.name, update.as_ref())?;
         let refused = peer.refused_at.is_some();
         peer.since = ReceivedReport::since_after(peer.since, peer.at, refused, now);
@@ -171,9 +208,7 @@ impl Watch {
         peer.cluster_reason.clone_from(&report.cluster_reason);
         let came_back = peer.refused_at.take().is_some();
         let has_update = update.is_some();
-        if has_update {
-            peer.report = update;
-        }
+        table.publish(&self.name, update);
         drop(table);
         if has_update || came_back {
             self.wake.wake();
@@ -190,15 +225,15 @@ impl Watch {
         let answer = answer.map(|status| format!("{address} responded: {}", status.message()));
         let answer = require_secret::last_auth_error(address)
             .map_or(answer, |why| Some(format!("{address}: {why}")));
-        let mut table = self.table.lock();
-        table.entry(self.name.clone()).or_default().last_error = answer;
+        self.table.lock().peer(&self.name).last_error = answer;
     }
 
     fn record_connection_refused(&self) {
         let mut table = self.table.lock();
-        let peer = table.entry(self.name.clone()).or_default();
+        let peer = table.peer(&self.name);
         let is_first = peer.refused_at.is_none();
         peer.refused_at = Some(clock::now());
+        table.publish(&self.name, None);
         drop(table);
         if is_first {
             // The member's process is gone. If it was the Raft leader, an election need not wait
@@ -247,15 +282,6 @@ impl Target {
         }
         Ok(())
     }
-}
-
-pub(super) fn store_sequence_of(table: &Table, store: &StoreId) -> Option<StoreSequence> {
-    let table = table.lock();
-    let written = table
-        .values()
-        .filter_map(|peer| peer.store_sequence.as_ref());
-    let written = written.filter(|written| written.store == *store);
-    written.max_by_key(|written| written.sequence).cloned()
 }
 
 #[cfg(test)]

@@ -37,8 +37,8 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
             .map(|joined| joined.peers.reports())
             .unwrap_or_default();
         let last_seen = last_seen
-            .into_iter()
-            .map(|(name, last_seen)| (name, last_seen.at));
+            .iter()
+            .map(|(name, last_seen)| (name.clone(), last_seen.at));
         let others = successors(&role.borrow().clone(), me, &last_seen.collect());
         for other in others {
             match raft.transfer_leadership(other, TRANSFER_TIMEOUT).await {

@@ -21,11 +21,8 @@ pub(super) fn all(joined: &Joined) -> Vec<v1::Event> {
         .iter()
         .flat_map(|record| of_operation(state, record));
     // Include members that are unreachable now.
-    let received = joined
-        .peers
-        .reports()
-        .into_values()
-        .map(|received| received.report);
+    let received = joined.peers.reports();
+    let received = received.values().map(|it| it.report.clone());
     let reports = received.chain(joined.published.borrow().report.clone());
     let mut events: Vec<_> = changes
         .chain(operations)

@@ -419,9 +419,9 @@ impl Scrubber {
         let now = pgha_guard::clock::now();
         let living = received
             .iter()
-            .flatten()
-            .filter(|(_, received)| received.is_alive(now));
-        let reports = living.map(|(_, received)| &received.report);
+            .flat_map(|all| all.values())
+            .filter(|received| received.is_alive(now));
+        let reports = living.map(|received| &received.report);
         reports
             .filter(|report| report.kind == pgha_core::MemberKind::Data)
             .filter_map(read)
