@@ -91,12 +91,10 @@ impl Lineage {
     pub fn path_to(&self, timeline: TimelineId) -> Option<Vec<(TimelineId, Option<Lsn>)>> {
         let mut path = vec![(timeline, None)];
         let mut at = timeline;
+        // Timeline ids grow along a history, so one pass finds all ancestors.
+        let mut earlier = self.forks.range(..=timeline).rev();
         while at != self.root {
-            let fork = self.forks.get(&at)?;
-            // Timeline ids grow along a history; anything else would loop.
-            if fork.parent >= at {
-                return None;
-            }
+            let (_, fork) = earlier.find(|(it, _)| **it == at)?;
             path.push((fork.parent, Some(fork.fork_lsn)));
             at = fork.parent;
         }
