@@ -26,7 +26,11 @@ pub(crate) fn log_limit(disk: &Disk) -> u64 {
 /// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file
 /// open, so it cannot be renamed.
 pub(crate) fn rotate_log(log: &Path, limit: u64) -> io::Result<()> {
-    let length = log.metadata()?.len();
+    let length = match log.metadata() {
+        // PostgreSQL has not started yet, as during the first clone.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+        metadata => metadata?.len(),
+    };
     if length <= limit {
         return Ok(());
     }
@@ -90,6 +94,7 @@ mod tests {
     fn a_long_log_keeps_its_end_and_its_writer() {
         let directory = tempfile::tempdir().expect("a directory");
         let log = directory.path().join("postgres.log");
+        rotate_log(&log, 0).expect("nothing to do");
         let writer = OpenOptions::new().append(true).create(true).open(&log);
         let mut writer = writer.expect("made");
         writer.write_all(b"first\nsecond\n").expect("written");
