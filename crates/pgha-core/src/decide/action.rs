@@ -180,9 +180,14 @@ impl Decision {
     /// is applied.
     pub(super) fn keep_first_proposal(&mut self, level: Level) {
         // A level is raised only once every member supports the next one.
-        let is_known = |command: &Command| {
-            command.level() <= level || matches!(command, Command::RaiseLevel { .. })
-        };
+        let is_raise = |command: &Command| matches!(command, Command::RaiseLevel { .. });
+        let raises = |action: &Action| matches!(action, Action::Propose(it) if is_raise(it));
+        let can_rise = self.actions.iter().any(raises);
+        // A command that is too large must not hold back the level that allows it. If the level
+        // cannot rise, the command is proposed anyway, so that its error is reported.
+        let waits = |command: &Command| can_rise && command.clone().into_entries(level).is_err();
+        let is_known =
+            |command: &Command| is_raise(command) || (command.level() <= level && !waits(command));
         let mut proposes = false;
         self.actions.retain(|action| match action {
             Action::Propose(command) => {

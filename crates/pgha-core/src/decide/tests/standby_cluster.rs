@@ -172,6 +172,36 @@ fn a_replica_follows_the_source_once_their_histories_are_compared() {
 }
 
 #[test]
+fn a_long_history_does_not_hold_back_the_level_that_can_carry_it() {
+    let mut scene = demoted(IDENTIFIER);
+    (scene.state.level, scene.me.knows) = (Level::V0_6, Level::KNOWN);
+    scene.receive(report_of(2));
+    scene.receive(report_of(3));
+    let long = &mut scene
+        .local
+        .source
+        .as_mut()
+        .expect("it answers")
+        .status
+        .history;
+    long.timeline = TimelineId(5000);
+    long.left = (1..5000)
+        .map(|it| (TimelineId(it), Lsn(it.into())))
+        .collect();
+    for _ in 0..2 {
+        for action in scene.decide().actions {
+            let Action::Propose(command) = action else {
+                continue;
+            };
+            for entry in command.into_entries(scene.state.level).expect("it fits") {
+                scene.apply(entry);
+            }
+        }
+    }
+    assert_eq!(scene.state.lineage.head, TimelineId(5000));
+}
+
+#[test]
 fn only_one_member_clones_from_the_source() {
     let mut scene = demoted(SystemIdentifier(1234));
     scene.run_detached_standby(at(1, 0x1000, &[]));
