@@ -1,7 +1,7 @@
 //! Reconciles the Raft membership with the replicated state while this member is the Raft leader.
 //! [`pgha_core::membership`] decides each change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,8 +106,8 @@ async fn remove_expired_member(raft: &RaftNode, change: Change) {
 struct Reconciler {
     /// When this member became the Raft leader.
     leader_since: Option<Mono>,
-    /// When each learner was first seen as one.
-    learner_since: BTreeMap<RaftId, Mono>,
+    /// When the newest learner was first seen as one.
+    learner_added_at: Mono,
     /// Learners that can vote at once.
     ready: BTreeMap<RaftId, bool>,
     /// The member whose change failed, so that the next one gets its turn.
@@ -126,23 +126,15 @@ impl Reconciler {
         let received = joined
             .map(|joined| joined.peers.reports())
             .unwrap_or_default();
-        self.learner_since
-            .retain(|id, _| role.learners.contains(id));
-        self.ready.clear();
-        for id in &role.learners {
-            let since = *self.learner_since.entry(*id).or_insert(now);
-            let in_grace_period = now < since + state.settings.start_wait() * 2 + SUPPORT_MARGIN;
-            // A learner that has not granted the lease would start as a voter that refuses the
-            // primary for a whole lease period. As the second of two voters, it would cost the
-            // primary its lease.
-            let supports = state.primary().is_none_or(|record| {
+        let supports = |id| {
+            state.primary().is_none_or(|record| {
                 received.values().any(|received| {
                     let grant = &received.report.grant;
-                    received.report.raft_id == *id && grant.epoch == record.epoch && grant.promised
+                    received.report.raft_id == id && grant.epoch == record.epoch && grant.promised
                 })
-            });
-            self.ready.insert(*id, supports || !in_grace_period);
-        }
+            })
+        };
+        self.update_ready(&role.learners, supports, state.settings.start_wait(), now);
         let leader = role.leader.as_ref()?.raft_id;
         let answers = |name: &MemberName| received.get(name).is_some_and(|it| it.is_alive(now));
         let presence = |id: RaftId| {
@@ -172,6 +164,24 @@ impl Reconciler {
         let (name, step) = next_change(state, &group, presence, self.last_failed.as_ref())?;
         let change = change(state, &name, step)?;
         Some((name, change))
+    }
+
+    /// A learner that has not granted the lease would start as a voter that refuses the primary for
+    /// a whole lease period. As the second of two voters, it would cost the primary its lease.
+    fn update_ready(
+        &mut self,
+        learners: &BTreeSet<RaftId>,
+        supports: impl Fn(RaftId) -> bool,
+        start_wait: Duration,
+        now: Mono,
+    ) {
+        // Each new learner changes the membership, which restarts the wait of the others (P1).
+        if learners.iter().any(|id| !self.ready.contains_key(id)) {
+            self.learner_added_at = now;
+        }
+        let is_overdue = now >= self.learner_added_at + start_wait * 2 + SUPPORT_MARGIN;
+        let ready = learners.iter().map(|id| (*id, supports(*id) || is_overdue));
+        self.ready = ready.collect();
     }
 
     /// The change that removes a member that has been absent too long. The timer restarts with each
@@ -269,5 +279,24 @@ pub async fn hand_over_leadership(joined: &Joined, me: &MemberName) {
             Ok(()) => return,
             Err(error) => tracing::info!(%error, "could not transfer Raft leadership"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn learners_that_keep_arriving_get_no_vote_before_they_could_grant() {
+        let (mut reconciler, mut learners) = (Reconciler::default(), BTreeSet::new());
+        let (wait, mut now) = (Duration::from_secs(5), Mono::ZERO);
+        for id in 2..10 {
+            now = now + wait / 2;
+            learners.insert(RaftId(id));
+            reconciler.update_ready(&learners, |_| false, wait, now);
+            assert!(!reconciler.ready.values().any(|ready| *ready));
+        }
+        reconciler.update_ready(&learners, |_| false, wait, now + wait * 2 + SUPPORT_MARGIN);
+        assert!(!reconciler.has_pending_learner());
     }
 }
