@@ -83,7 +83,11 @@ async fn plan(
         wanted => {
             let change = resolve(joined, &view.state, wanted)?;
             let text = describe::change(&change);
-            (change, text)
+            let limit = view.state.replication_limit_for_new_member();
+            match limit.filter(|_| matches!(change, Change::Admit(_))) {
+                Some(limit) => (change, format!("{text}. {}", restart_hint(limit))),
+                None => (change, text),
+            }
         }
     };
     ensure_enough_standbys(&view.state, &change).map_err(Refused::from)?;
@@ -92,6 +96,13 @@ async fn plan(
         ..commit::record_of(joined, &view.state, by, &change)
     };
     Ok((record, change, text))
+}
+
+fn restart_hint(limit: u32) -> String {
+    format!(
+        "With it, the cluster needs max_wal_senders and max_replication_slots of at least {limit}: \
+         if `pgha-ctl status` shows a pending restart, run `pgha-ctl restart --pending` first"
+    )
 }
 
 async fn start(joined: &Joined, wanted: Wanted, by: &str) -> RpcResult<v1::OrderReply> {
