@@ -89,13 +89,15 @@ async fn is_refused(port: &Target, sql: &str) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Runs statements on a full disk, which slows them down beyond the usual limit. If pgha cancels
-/// them or terminates the session, repeats them after a checkpoint.
+/// Runs idempotent statements on a full disk, which slows them down beyond the usual limit. If pgha
+/// cancels them or terminates the session, repeats them after a checkpoint.
 async fn run_throttled(port: &Target, sql: &str) -> anyhow::Result<()> {
     let mut session = port.connect(TIMEOUT).await?;
     let interrupted = [
         Some(&SqlState::QUERY_CANCELED),
         Some(&SqlState::ADMIN_SHUTDOWN),
+        // The session was terminated during its commit.
+        Some(&SqlState::TRANSACTION_RESOLUTION_UNKNOWN),
     ];
     let attempts = async {
         loop {
