@@ -19,6 +19,7 @@ RUN groupadd --system --gid 999 barman \
     && install --directory --owner barman --group barman --mode 0700 /var/backups
 
 COPY --chmod=755 barman.py /usr/local/bin/pgha-barman
+COPY --chmod=755 fill-timelines.sh /usr/local/bin/
 ENV PG_MAJOR=$PG_MAJOR HOME=/var/backups LANG=C.UTF-8 BARMAN_CONFIG=/tmp/barman.conf
 USER barman
 VOLUME /var/backups

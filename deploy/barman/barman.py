@@ -87,6 +87,7 @@ backup_method = postgres
 streaming_archiver = on
 slot_name = {variable("REPLICATION_SLOT_NAME", "barman")}
 create_slot = auto
+pre_archive_script = /usr/local/bin/fill-timelines.sh
 retention_policy = RECOVERY WINDOW OF {number("BACKUP_RETENTION_DAYS", "30")} DAYS
 path_prefix = /usr/lib/postgresql/{os.environ["PG_MAJOR"]}/bin
 """

@@ -16,6 +16,8 @@ postgres:
     name: ""
   # PostgreSQL parameters, as in postgresql.conf: {shared_buffers: 1GB, max_connections: 200}
   parameters: {}
+  # Rules for pg_hba.conf: ["hostssl app app 10.0.0.0/8 scram-sha-256"]
+  hba: []
   # Initialization scripts for a new database, by file name: {10-tables.sql: "CREATE TABLE ..."}
   scripts: {}
   # Persistent volume of each member. The size can be increased if the storage class allows expansion.
@@ -83,8 +85,9 @@ readService:
 pooler:
   enabled: false
   port: 6432
-  # Pool mode: transaction or session.
-  mode: transaction
+  # Required. session works with every application. With transaction, one client can inherit the
+  # settings of another: see docs/connection-pooling.md.
+  mode: ""
   # Server connections per user and database, on each member.
   size: 20
 

@@ -1,4 +1,5 @@
 # A primary and two branches of replicas: `docker compose --file cascades.yaml up --detach --wait` starts all five.
+# Set POSTGRES_PASSWORD and REPLICATION_PASSWORD first, in the environment or in `.env`.
 #
 #   db1 ─┬─ db2 ─── db3
 #        └─ db4 ─── db5
@@ -23,7 +24,7 @@ x-server: &server
 
 x-environment: &environment
   # The cluster secret, which authenticates the members to each other, is derived from this password.
-  REPLICATION_PASSWORD: ${REPLICATION_PASSWORD:-${POSTGRES_PASSWORD:-postgres}}
+  REPLICATION_PASSWORD: ${REPLICATION_PASSWORD:?set it to a long random value}
   # PGHA_LOG_LEVEL: info
 
 services:
@@ -33,7 +34,7 @@ services:
     environment:
       <<: *environment
       CLUSTER_NODE_NETWORK_NAME: db1
-      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-postgres}
+      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it to the password of the superuser}
       # POSTGRES_USER: app
       # POSTGRES_DB: shop
       # CONFIGS: shared_buffers:1GB,work_mem:16MB

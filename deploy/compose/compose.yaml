@@ -1,4 +1,5 @@
 # A PostgreSQL cluster: `docker compose up --detach --wait` starts three servers, of which one is the primary.
+# Set POSTGRES_PASSWORD first, in the environment or in `.env`.
 #
 #   localhost:5432    always routes to the primary
 #   localhost:5433    balances reads across the replicas
@@ -25,7 +26,7 @@ x-member: &member
     # - ./scripts:/docker-entrypoint-initdb.d:ro
 
 x-environment: &environment
-  POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-postgres}
+  POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it to the password of the superuser}
   PGHA_DISCOVER: members:7400
   PGHA_SHARED_VOLUME: "true"
   # Remove a member that is unreachable for 2 minutes. It rejoins if it starts again.
@@ -47,6 +48,7 @@ services:
       <<: *environment
       # Enables PgBouncer at postgres:6432 for other containers on this network.
       # PGHA_POOLER_LISTEN: 0.0.0.0:6432
+      # PGHA_POOLER_MODE: session
     # command: -c shared_buffers=1GB -c work_mem=16MB
 
   # A witness that publishes the cluster's ports on the host. It stores no data.

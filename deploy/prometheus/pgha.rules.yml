@@ -113,7 +113,7 @@ groups:
       - alert: PghaCommitsUnprotected
         expr: max by (cluster) (pgha_commits_wait_for == 0 and pgha_sync_expected == 1 and pgha_gate_open == 1)
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
           summary: Commits wait for no standby, and may exist on one host only
       - alert: PghaWritesLost

@@ -377,7 +377,7 @@ tests:
       - alertname: PghaCommitsUnprotected
         eval_time: 15m
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: alone}
+          - exp_labels: {severity: critical, cluster: alone}
             exp_annotations: {summary: 'Commits wait for no standby, and may exist on one host only'}
   - name: archive_command hangs or is not found
     interval: 1m

@@ -2,7 +2,7 @@
 # Barman in its container backs the cluster of deploy/compose/compose.yaml up, through a failover, and brings the data back.
 # The image pgha/postgres has to be there; this builds pgha/barman.
 set -euo pipefail
-export PORT=15434 READ_PORT=15435 PGHA_INITIAL="member_ttl=1min;lease_ms=6000;slots.barman=physical"
+export POSTGRES_PASSWORD=postgres PORT=15434 READ_PORT=15435 PGHA_INITIAL="member_ttl=1min;lease_ms=6000;slots.barman=physical"
 project=pgha-barman-$$
 here=$(dirname "$0")/..
 

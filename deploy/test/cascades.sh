@@ -5,7 +5,7 @@ set -euo pipefail
 image=${1:-pgha/postgres}
 project=pgha-cascades-$$
 files=$(mktemp -d)
-export PORT=15442 READ_PORT=15443 SECOND_PORT=15444 POSTGRES_PASSWORD=secret
+export PORT=15442 READ_PORT=15443 SECOND_PORT=15444 POSTGRES_PASSWORD=secret REPLICATION_PASSWORD=shared
 # A busy machine keeps a member waiting for longer than the lease lasts by default.
 {
     echo "services:"

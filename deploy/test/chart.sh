@@ -32,7 +32,9 @@ for file in kubernetes/*.yaml; do validate 1.37 "$file"; done
 "$python" test/kubernetes/same.py kubernetes/postgres.yaml "$files/default.yaml" || fail "the manifests differ from the chart"
 
 refused "additional properties 'pgpool' not allowed" --set pgpool.replicas=1
-refused "pooler.port: 5432 is the port of the service itself" --set pooler.enabled=true,pooler.port=5432
+refused "pooler.port: 5432 is the port of the service itself" --set pooler.enabled=true,pooler.mode=session,pooler.port=5432
+refused "move the rule to postgres.hba" --set-json 'settings={"postgres.hba.10": "host all all all md5"}'
+refused "pooler.mode is missing" --set pooler.enabled=true
 refused "at '/postgres/replicas'" --set postgres.replicas=0
 refused "tls.dnsNames is missing" --set tls.issuerRef.name=letsencrypt
 refused "at '/pod/spec" --set-json 'pod.spec.containers=[]'

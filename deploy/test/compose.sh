@@ -3,7 +3,7 @@
 # The image pgha/postgres has to be there.
 set -euo pipefail
 # A busy machine keeps a member waiting for longer than the lease lasts by default.
-export PORT=15432 READ_PORT=15433 PGHA_INITIAL="member_ttl=1min;lease_ms=6000"
+export POSTGRES_PASSWORD=postgres PORT=15432 READ_PORT=15433 PGHA_INITIAL="member_ttl=1min;lease_ms=6000"
 project=pgha-compose-$$
 
 compose() { docker compose --project-name "$project" --file "$(dirname "$0")/../compose/compose.yaml" "$@" 2>&1; }

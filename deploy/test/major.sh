@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 from=${FROM:-13} to=${TO:-15}
 # A busy machine keeps a member waiting for longer than the lease lasts by default.
-export PORT=15432 READ_PORT=15433 PGHA_INITIAL="member_ttl=1min;lease_ms=6000"
+export POSTGRES_PASSWORD=postgres PORT=15432 READ_PORT=15433 PGHA_INITIAL="member_ttl=1min;lease_ms=6000"
 project=pgha-major-$$
 image=pgha/$project
 

@@ -87,7 +87,7 @@ impl Finding {
             "too few standbys remain for sync.mode=strict",
             "slowest Raft store fsync",
             "longest round trip",
-            "has no secret",
+            "any host that can reach the gRPC port",
             "can get ahead of the replicas",
         ];
         self.level != "ok"

@@ -144,6 +144,7 @@ async fn run_phases(
     }
     reported.refresh(world).await?;
     journal.log("all copies have the same rows");
+    let slots = world.features.slots();
     let commit_times = rows.iter().map(|row| match row.attempt.is_acknowledged() {
         true => (row.key(), Period::new(row.attempt.sent, row.attempt.ended)),
         false => (
@@ -159,6 +160,9 @@ async fn run_phases(
         rows,
         present,
         consumed,
+        new_slots: slots
+            .map(|(_, slot)| (slot, clients::new_slots(world, slot)))
+            .collect(),
         has_operations,
     });
     if let Some(step) = plan

@@ -94,6 +94,11 @@ impl Member {
         if let Some((source, target)) = &self.private_mount {
             command = with_private_mount(&command, source, target);
         }
+        // Members on hosts of their own need a secret or this. Unlike the flag, older releases
+        // ignore it.
+        if self.namespace.is_some() && !self.flags.iter().any(|it| it == "--secret-file") {
+            command.env("PGHA_INSECURE", "true");
+        }
         command.arg("run").args(&self.flags).current_dir("/");
         command
             .stdin(Stdio::null())

@@ -237,7 +237,7 @@ impl Rollout {
 }
 
 impl Rollout {
-    /// Gives each member the secret along with the new binary, then makes the cluster require it.
+    /// Gives each member the secret along with the new binary, which closes the cluster.
     pub(super) async fn upgrade_and_require_secret(&mut self) -> anyhow::Result<()> {
         let pgha = &self.versions.binaries(New).pgha;
         let generated = Command::new(pgha).args(["secret", "new"]).output()?;
@@ -254,11 +254,15 @@ impl Rollout {
         self.upgrade_all(REPLICAS_FIRST, true).await?;
         let primary = self.cluster.primary().await?;
         let ctl = self.ctl(New, &primary)?;
-        let close = ["settings", "set", "--yes", "require_secret=true"];
+        let is_closed = async || {
+            let settings: serde_json::Value = ctl.json(&["settings", "show"]).await?;
+            anyhow::ensure!(settings["values"]["require_secret"] == "true");
+            Ok(())
+        };
         self.step(
             "the cluster asks for its secret",
             ExpectedChange::Nothing,
-            async |_| ctl.run_ok(&close).await.map(drop),
+            async |_| wait::until("require_secret", TIMEOUT, is_closed).await,
         )
         .await
     }

@@ -86,6 +86,7 @@ impl World {
                 }
                 SyncStep::Done => "commits wait so".to_owned(),
                 SyncStep::Off => "commits wait for no standby".to_owned(),
+                SyncStep::Overridden => "commits may be on no standby".to_owned(),
             },
             Command::Operation(_) | Command::Track(_) => {
                 match command.operation().map(|it| &it.change) {

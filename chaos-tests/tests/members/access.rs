@@ -4,6 +4,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
@@ -21,7 +22,7 @@ use tonic::Code;
 
 use crate::helpers::{
     TIMEOUT, assert_prints, assert_settings_refused, others, path_string, primary_first, set,
-    start_load, until_logged, until_value,
+    start_load, until_logged, until_prints, until_value,
 };
 
 pub(crate) const SECRET_FLAG: &str = "--secret-file";
@@ -70,6 +71,29 @@ pub(crate) async fn assert_anonymous_status(
     Ok(())
 }
 
+/// Checks that this process may ask each member without credentials, and another OS user may not.
+async fn assert_only_the_owner_is_accepted(cluster: &Cluster) -> anyhow::Result<()> {
+    const NOBODY: u32 = 65534;
+    assert_anonymous_status(cluster, None).await?;
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    // The other user may not enter the build directory.
+    let directory = tempfile::tempdir()?;
+    std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
+    let ctl = directory.path().join("pgha-ctl");
+    pgha_harness::process::run_ok(Command::new("cp").arg(&cluster.binaries.pgha_ctl).arg(&ctl))?;
+    for member in &cluster.members {
+        let endpoint = member.addresses.raft.to_string();
+        let mut status = Command::new(&ctl);
+        status.args(["--endpoint", &endpoint, "status"]);
+        let output = status.env_clear().uid(NOBODY).gid(NOBODY).output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(error.contains("root"), "{}: {output:?}", member.name);
+    }
+    Ok(())
+}
+
 /// Whether both replicas stream by TLS.
 async fn wait_for_replication_tls(cluster: &Cluster, expected: bool) -> anyhow::Result<()> {
     wait::until("encrypted replication", TIMEOUT, || async {
@@ -95,32 +119,37 @@ async fn assert_channel_binding(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
+async fn a_secret_is_added_under_load() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     wait_for_replication_tls(&cluster, false).await?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     let close = ["require_secret=true"];
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
+    let mut changes = 0;
     // The primary goes last, as in the manual.
     for name in [&one, &other, &primary] {
         assert_settings_refused(&cluster, &close, &["secret"]).await?;
+        assert_only_the_owner_is_accepted(&cluster).await?;
         let member = cluster.member_mut(name)?;
         member.set_flag(SECRET_FLAG, &path_string(&secret));
         member.stop(TIMEOUT).await?;
-        member.start()?;
+        if *name == primary {
+            cluster.wait_primary_other_than(name, TIMEOUT).await?;
+            changes = cluster.history().await?.len();
+        }
+        cluster.member_mut(name)?.start()?;
         cluster.wait_grant_after_restart(name, TIMEOUT).await?;
         cluster.wait_healthy(TIMEOUT).await?;
     }
-    assert_anonymous_status(&cluster, None).await?;
 
-    wait_for_replication_tls(&cluster, true).await?;
     // Connections between members are closed and reopened, which must not cost a lease.
-    let changes = cluster.history().await?.len();
-    set(&cluster, &close).await?;
+    wait::until("pgha closes the cluster", TIMEOUT, || {
+        assert_anonymous_status(&cluster, Some(Code::Unauthenticated))
+    })
+    .await?;
     // A row each 10 ms: longer than two leases.
     load.wait_for_rows(400, TIMEOUT).await?;
-    assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
     wait_for_replication_tls(&cluster, true).await?;
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
     load.stop().await?;
@@ -263,6 +292,42 @@ async fn check_secret_rotation(
     Ok(())
 }
 
+/// Only an administrator sees a parameter that is not known to be harmless.
+async fn check_redaction(cluster: &Cluster, viewer: &str) -> anyhow::Result<()> {
+    let (ctl, member) = (cluster.ctl(), cluster.member("n1")?);
+    let values = [
+        "postgres.parameters.app.pepper=hunter2",
+        "postgres.parameters.work_mem=7MB",
+    ];
+    set(cluster, &values).await?;
+    until_prints(&ctl, &["settings", "show"], &["hunter2"]).await?;
+    let mut texts = Vec::new();
+    for command in [
+        &["settings", "show"][..],
+        &["events"],
+        &["events", "--output", "json"],
+    ] {
+        texts.push(
+            ctl.run_ok(&[&["--identity", viewer], command].concat())
+                .await?
+                .stdout,
+        );
+    }
+    for path in ["/config", "/ui/data"] {
+        texts.push(
+            pgha_harness::http::get(member.addresses.http, path)
+                .await?
+                .body,
+        );
+    }
+    for text in texts {
+        anyhow::ensure!(text.contains("7MB") && !text.contains("hunter2"), "{text}");
+    }
+    let mode = std::os::unix::fs::MetadataExt::mode(&member.raft_directory().metadata()?);
+    assert_eq!(mode & 0o777, 0o700);
+    Ok(())
+}
+
 async fn check_role_permissions(
     cluster: &Cluster,
     secret: &Path,
@@ -279,6 +344,7 @@ async fn check_role_permissions(
     }
     let (viewer, operator) = (new("viewer"), new("operator"));
     ctl.run_ok(&["--identity", &viewer, "status"]).await?;
+    check_redaction(cluster, &viewer).await?;
     let pause = ctl.run(&["--identity", &viewer, "pause"]).await?;
     pause.assert_refused(1, &["ann", "viewer", "operator"])?;
     ctl.run_ok(&["--identity", &operator, "pause"]).await?;

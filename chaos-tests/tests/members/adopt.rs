@@ -43,10 +43,7 @@ async fn a_plain_server_becomes_the_first_primary() -> anyhow::Result<()> {
     cluster.restart_stopped()?;
     let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
-    assert_eq!(
-        status.sync.mode, "async",
-        "the server had no synchronous standby"
-    );
+    assert_eq!(status.sync.mode, "sync", "it has gained automatic failover");
     for name in cluster.names() {
         wait_for_rows(&cluster, &name, 1000).await?;
     }

@@ -217,6 +217,7 @@ async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> 
     for member in &mut cluster.members {
         let pooler = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()?));
         member.set_flag("--pooler-listen", &pooler.to_string());
+        member.set_flag("--pooler-mode", "transaction");
         member.start()?;
         poolers.push(pooler);
     }

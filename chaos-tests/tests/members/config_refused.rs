@@ -80,6 +80,14 @@ async fn invalid_flags_are_refused() -> anyhow::Result<()> {
         (&["--name", "two words"], &["name", "two words"]),
         (&["--cluster", "a/b"], &["cluster", "a/b"]),
         (&["--peers", "n1:7400"], &["peers", "n1:7400"]),
+        (
+            &["--pooler-listen", "127.0.0.1:6432"],
+            &["pooler.mode", "session"],
+        ),
+        (
+            &["--pg-server-hba", "host all all all ident"],
+            &["server_hba", "ident"],
+        ),
         (&["--peers", peers, "--name", "n4"], &["peers", "n4"]),
         (
             &[
@@ -154,6 +162,27 @@ async fn an_hba_rule_that_trusts_the_members_network_is_refused() -> anyhow::Res
         let flags = ["--config", &path, "--peers", peers, "--initial", hidden];
         let words = ["postgres.hba", line, "member addresses", "scram-sha-256"];
         fixture.assert_refused(&flags, &words).await.context(line)?;
+    }
+    Ok(())
+}
+
+/// With `check-config`, which contacts no peer even if it accepts them.
+#[tokio::test]
+async fn remote_peers_need_a_secret() -> anyhow::Result<()> {
+    let fixture = Fixture::new()?;
+    for peers in [
+        "--peers=n1=127.0.0.1:7400,n2=203.0.113.2:7400",
+        "--join=203.0.113.2:7400",
+    ] {
+        let arguments = [
+            "check-config",
+            "--name=n1",
+            "--listen=127.0.0.1:7400",
+            peers,
+        ]
+        .map(str::to_owned);
+        let refusal = startup_failure::run(&fixture.account, &fixture.pgha, &arguments).await?;
+        refusal.assert_refused(2, &["203.0.113.2:7400", "pgha secret new", "insecure"])?;
     }
     Ok(())
 }

@@ -215,6 +215,7 @@ async fn every_driver_behaves_as_documented() -> anyhow::Result<()> {
     for member in &mut cluster.members {
         let address = SocketAddr::from(([127, 0, 0, 1], cluster.ports.take()?));
         member.set_flag("--pooler-listen", &address.to_string());
+        member.set_flag("--pooler-mode", "transaction");
         member.start()?;
         poolers.push(address);
     }

@@ -270,7 +270,7 @@ async fn a_new_cluster_is_synchronous_whenever_it_has_a_standby() -> anyhow::Res
     cluster.assert_writable("n1").await?;
     let doctor = ctl.run(&["doctor"]).await?.stdout;
     assert!(
-        doctor.contains("warning  commits: sync.mode is sync, but"),
+        doctor.contains("problem  commits: sync.mode is sync, but"),
         "{doctor}"
     );
     ctl.run_ok(&["member", "remove", "n2", "--yes"]).await?;

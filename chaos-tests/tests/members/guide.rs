@@ -67,6 +67,14 @@ fn on(host: &str, block: &str) -> String {
     format!("{user} {host} <<'BLOCK'\n{}\nBLOCK\n", block.trim_end())
 }
 
+/// Creates the cluster secret as the guide does, and copies it to the other hosts.
+fn secret() -> String {
+    let create = blocks("Adopt with the Debian package")[1];
+    let copy =
+        "for host in db2 db3; do cp -p /tmp/hosts/db1/lib/pgha.secret /tmp/hosts/$host/lib; done\n";
+    on("db1", create) + copy
+}
+
 /// Waits until a host has the rows in a PostgreSQL that pgha runs.
 fn wait_until_adopted(host: &str) -> String {
     format!("until_rows {host} 1000 '-h /var/lib/postgresql/pgha/run -p 5433'\n")
@@ -80,7 +88,7 @@ fn one_server_is_adopted_extended_and_reverted() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("one_server_is_adopted_extended_and_reverted") {
         return Ok(());
     }
-    let mut script = [HOSTS, &on("db1", SERVER), &on("db1", TABLE)].concat();
+    let mut script = [HOSTS, &on("db1", SERVER), &on("db1", TABLE), &secret()].concat();
     let [inspect, stop, run, add, join] = blocks("Adopt a single server")[..] else {
         panic!("the guide has other steps");
     };
@@ -112,7 +120,7 @@ fn a_primary_and_standby_are_adopted() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_primary_and_standby_are_adopted") {
         return Ok(());
     }
-    let mut script = [HOSTS, &on("db1", SERVER)].concat();
+    let mut script = [HOSTS, &on("db1", SERVER), &secret()].concat();
     let open = "psql -c \"ALTER SYSTEM SET listen_addresses = '*'\" -c \"CREATE ROLE rep REPLICATION LOGIN PASSWORD 'rep'\"
                 echo 'host replication rep 10.0.0.0/24 scram-sha-256' >> /etc/postgresql/15/main/pg_hba.conf
                 pg_ctlcluster 15 main restart";

@@ -226,6 +226,7 @@ async fn cutover_and_rollback_lose_nothing() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(&from, 3)?;
     let address = format!("127.0.0.1:{}", cluster.ports.take()?);
     cluster.members[0].set_flag("--pooler-listen", &address);
+    cluster.members[0].set_flag("--pooler-mode", "transaction");
     start(&mut cluster).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     let pooler = Target {

@@ -206,7 +206,7 @@ async fn a_slot_without_copies_holds_back_a_switchover_and_fails_a_drill() -> an
         .initial("slots.cdc", "logical:postgres:test_decoding")
         .initial("postgres.parameters.hot_standby_feedback", "off");
     let (cluster, ctl) = start(options).await?;
-    until_prints(&ctl, &["events"], &["logical slot cdc was created"]).await?;
+    until_prints(&ctl, &["events"], &["logical slot cdc begins"]).await?;
     let primary = cluster.primary().await?;
     expect(&ctl, "switchover --yes", "refused slot_not_ready").await?;
     assert_eq!(cluster.primary().await?, primary);

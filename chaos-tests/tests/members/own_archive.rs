@@ -13,6 +13,7 @@ use crate::helpers::{
     TIMEOUT, assert_prints, finish_converged, metric_of, path_string, primary_first, set,
     until_logged, until_prints, until_rows, until_state,
 };
+use crate::standby_cluster::{demote_to_standby, source};
 
 /// Starts members whose commands find the returned archive only in their environment.
 async fn cluster(members: usize) -> Result<(Cluster, PathBuf)> {
@@ -144,6 +145,20 @@ async fn a_failing_archiver_is_a_problem_within_two_minutes() -> Result<()> {
         Ok(())
     })
     .await?;
+
+    // A stop completes the archive, or says that it could not.
+    let insert =
+        "INSERT INTO notes VALUES (2) RETURNING pg_walfile_name(pg_current_wal_insert_lsn())";
+    let file: String = cluster.read_write("n1")?.value(insert).await?;
+    fs::rename(&archive, &away)?;
+    let stop = ctl.run(&["stop", "--all", "--yes"]).await?;
+    ensure!(
+        stop.stderr.contains("the archive lacks the last commits"),
+        "{stop:?}"
+    );
+    until_prints(&ctl, &["status"], &["the archive lacks the last commits"]).await?;
+    fs::rename(&away, &archive)?;
+    wait::until_true("the last WAL", TIMEOUT, || archive.join(&file).exists()).await?;
     cluster.finish();
     Ok(())
 }
@@ -194,6 +209,33 @@ async fn a_former_primary_archives_what_its_archiver_left() -> Result<()> {
         .join("pg_wal")
         .join(&file);
     ensure!(fs::read(archive.join(&file))? == fs::read(original)?);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_has_a_history_file_for_each_skipped_timeline() -> Result<()> {
+    let ((source, _), (cluster, archive)) = (source(1).await?, cluster(1).await?);
+    demote_to_standby(&cluster, &source).await?;
+    until_rows(&cluster, "notes", 100).await?;
+    source.finish();
+    // It has the history of the data that was replaced.
+    for file in fs::read_dir(&archive)? {
+        fs::remove_file(file?.path())?;
+    }
+    cluster
+        .ctl()
+        .run_ok(&["promote-cluster", "--yes", "--source-is-down"])
+        .await?;
+    let timeline = cluster.status().await?.timeline.unwrap_or_default();
+    ensure!(timeline > 30, "nothing was skipped");
+    let has_all = || {
+        (3..=timeline).all(|it| {
+            let file = archive.join(format!("{it:08X}.history"));
+            file.metadata().is_ok_and(|it| it.len() > 0)
+        })
+    };
+    wait::until_true("the history files", TIMEOUT, has_all).await?;
     cluster.finish();
     Ok(())
 }

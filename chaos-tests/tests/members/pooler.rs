@@ -31,6 +31,7 @@ async fn start_with_poolers(
         let member = &mut cluster.members[index];
         let reads: SocketAddr = format!("127.0.0.1:{}", ports.take()?).parse()?;
         member.set_flag("--pooler-listen", &address.to_string());
+        member.set_flag("--pooler-mode", "transaction");
         member.set_flag("--pooler-ro", &reads.to_string());
         member.start()?;
         let port = Target {
@@ -188,6 +189,7 @@ async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyho
     member.directory = directory.into();
     let without_pooler = member.flags.clone();
     member.set_flag("--pooler-listen", &address.to_string());
+    member.set_flag("--pooler-mode", "transaction");
     member.start()?;
     until_logged(member, "the pooler for the read-write port is running").await?;
     let pooler = Target {

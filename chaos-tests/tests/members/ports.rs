@@ -56,7 +56,26 @@ async fn sessions_and_cancel_requests_are_routed_correctly() -> anyhow::Result<(
         assert_ne!(at, primary, "read-only port of {name}");
     }
     check_tls(&cluster, &primary).await?;
+    check_delayed_replica(&cluster, &primary).await?;
     finish_converged(cluster).await
+}
+
+async fn check_delayed_replica(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
+    let (ctl, name) = (cluster.ctl(), others(cluster, primary).remove(0));
+    ctl.run_ok(&["member", "set", &name, "apply_delay=1h"])
+        .await?;
+    let delay = "SHOW recovery_min_apply_delay";
+    until_value(&cluster.direct(&name)?, delay, "1h").await?;
+    for client in 1..=SESSIONS {
+        let session = cluster
+            .read_only(&name)?
+            .connect_from([127, 3, 0, client].into())
+            .await?;
+        assert_eq!(session.value::<String>(delay).await?, "0");
+    }
+    ctl.run_ok(&["member", "set", &name, "apply_delay="])
+        .await
+        .map(drop)
 }
 
 /// The other members still reach the primary, so no new epoch closes the session, and
@@ -260,7 +279,8 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
 
     // Clients are refused after the hold time, and not before.
     const HOLD: Duration = Duration::from_millis(1500);
-    set(&cluster, &[format!("proxy.hold_ms={}", HOLD.as_millis())]).await?;
+    let hold = format!("proxy.hold_ms={}", HOLD.as_millis());
+    set(&cluster, &[&hold, "read.max_age=2s"]).await?;
     for name in cluster.names() {
         until_prints(&cluster.ctl_of(&name)?, &["settings", "show"], &["1500"]).await?;
     }
@@ -278,6 +298,8 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     let error = error.context("no error of PostgreSQL's kind")?;
     assert!(error.message().contains("pgha"), "{error}");
     check_tls_declined_after_hold(&port).await?;
+    let reader = cluster.read_only(&left)?.connect(TIMEOUT).await;
+    assert!(reader.is_err(), "the data may be older than read.max_age");
     cluster.restart_stopped()?;
     finish_converged(cluster).await
 }

@@ -110,7 +110,7 @@ async fn wait_for_slots(cluster: &Cluster, name: &str, wanted: &[&str]) -> anyho
 }
 
 /// Users' slots and a logical consumer's progress. Without standby feedback the replicas have no
-/// copy of a logical slot, so the next primary recreates it. PostgreSQL 17 and later keep the
+/// copy of a logical slot, so a failover loses it. PostgreSQL 17 and later keep the
 /// copies themselves. The subscription tests cover consumers that continue from a copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Result<()> {
@@ -155,13 +155,28 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     let beyond = format!("SELECT pg_current_wal_lsn() > '{given}'::pg_lsn + (48 << 20)");
     let is_beyond = port.value::<bool>(&beyond).await?;
     assert!(is_beyond, "positions after {given} are used again");
+    if !copied {
+        let says = async |text| {
+            let said = ctl.run(&["doctor"]).await?;
+            anyhow::ensure!(said.stdout.contains(text), "{said:?}");
+            Ok(())
+        };
+        wait::until("the report", TIMEOUT, || {
+            says("logical slot changes is lost")
+        })
+        .await?;
+        assert!(
+            port.value::<i64>(read).await.is_err(),
+            "changes are skipped"
+        );
+        set(&cluster, &["--unset=slots.changes"]).await?;
+        set(&cluster, &declare).await?;
+        let message = format!("logical slot changes begins on {second}");
+        until_prints(&ctl, &["events"], &[&message]).await?;
+    }
     wait_for_slots(&cluster, &second, &["backup", "changes"]).await?;
     port.run("INSERT INTO told VALUES (2)").await?;
     assert_eq!(port.value::<i64>(read).await?, 1);
-    if !copied {
-        let message = format!("logical slot changes was created on {second}");
-        until_prints(&ctl, &["events"], &[&message]).await?;
-    }
 
     // The slot follows its setting.
     port.run("CREATE DATABASE other").await?;

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
-use crate::helpers::{TIMEOUT, kill_primary, read_write_ports, until_rows, until_value};
+use crate::helpers::{
+    TIMEOUT, kill_primary, read_write_ports, set, until_prints, until_rows, until_value,
+};
 
 const MANUAL: &str = include_str!("../../../docs/disaster-recovery.md");
 
@@ -237,6 +239,7 @@ async fn the_slots_of_a_standby_cluster_survive_a_switchover_at_its_source() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_forms_as_a_standby_and_is_promoted() -> anyhow::Result<()> {
     let (site_a, _) = source(1).await?;
+    set(&site_a, &["postgres.hba.10=host all intern all reject"]).await?;
     let options = ClusterOptions::new(2)
         .flag("--standby-source", &read_write_ports(&site_a))
         .flag("--standby-user", "site_b");
@@ -254,6 +257,9 @@ async fn a_cluster_forms_as_a_standby_and_is_promoted() -> anyhow::Result<()> {
     ensure!(site_b.history().await?.is_empty(), "it has had a primary");
     let doctor = site_b.ctl().run(&["doctor"]).await?.stdout;
     ensure!(doctor.contains("no commits of its own"), "{doctor}");
+    let rejects = "SELECT count(*) > 0 FROM pg_hba_file_rules WHERE 'intern' = ANY (user_name)";
+    until_value(&site_b.direct("n2")?, rejects, &true).await?;
+    until_prints(&site_b.ctl(), &["upgrade", "--check"], &[]).await?;
 
     demote_to_standby(&site_a, &site_b).await?;
     site_b.ctl().run_ok(&["promote-cluster", "--yes"]).await?;

@@ -180,7 +180,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
         }
     }
     let events = ctl.run_ok(&["events"]).await?.stdout;
-    let made = events.matches("logical slot mirror was created").count();
+    let made = events.matches("logical slot mirror begins").count();
     assert_eq!(made, 1, "{events}");
     subscriber.kill();
     cluster.restart_stopped()?;

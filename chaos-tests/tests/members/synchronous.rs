@@ -303,6 +303,16 @@ async fn a_receiver_with_the_name_of_a_member_is_disconnected() -> anyhow::Resul
     ensure!(!ended.context("it goes on")??.success());
     ensure!(backup.try_wait()?.is_none(), "other names are left alone");
     cluster.wait_standbys(2).await?;
+
+    // Nor does one that a superuser puts in their place.
+    port.run("ALTER SYSTEM SET synchronous_standby_names = 'nightly'")
+        .await?;
+    port.run("SELECT pg_reload_conf()").await?;
+    let events = ["events", "--output", "json"];
+    until_prints(&cluster.ctl(), &events, &["standby_names_reset"]).await?;
+    let is_named = "SELECT current_setting('synchronous_standby_names') ~ 'nightly'";
+    until_value(&port, is_named, &false).await?;
+    cluster.wait_standbys(2).await?;
     cluster.finish();
     Ok(())
 }

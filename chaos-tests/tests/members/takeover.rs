@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use nix::sys::signal::Signal;
+use pgha_harness::process::signal;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
@@ -191,6 +193,10 @@ async fn a_cleanly_stopped_primary_keeps_its_unlogged_tables() -> anyhow::Result
         let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
         port.run(FILL).await?;
         if members > 1 {
+            // As a package upgrade sends it.
+            let primary = cluster.member(&cluster.primary().await?)?;
+            signal(primary.sidecar_pid()?, Signal::SIGUSR2);
+            until_prints(&ctl, &["events"], &["did not restart the sidecar", EMPTIES]).await?;
             ctl.run_ok(&["stop", "--all", "--yes"]).await?;
         }
         for member in &mut cluster.members {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use pgha_data::unarchived::AFTER_SHUTDOWN;
 use pgha_pgbackrest::archive::ArchiveCommand;
 use pgha_pgbackrest::find_binary;
 
@@ -34,6 +35,7 @@ pub fn main(args: ArchiveArgs) -> ExitCode {
         backlog_bytes_max: args.wal_max,
         file: args.file,
         data_dir: std::env::current_dir().unwrap_or_else(|_| ".".into()),
+        is_after_shutdown: std::env::var_os(AFTER_SHUTDOWN).is_some(),
     };
     ExitCode::from(archiving.run().code())
 }

@@ -8,6 +8,7 @@ use pgha_node::context::Node;
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing_since, gap};
 
+use crate::repository::foreign_backups;
 use crate::repository::ownership::Archiving;
 use crate::{BackupState, Backups, now, time};
 
@@ -208,7 +209,14 @@ pub(crate) fn publish_warning(node: &Node, backups: &Backups) {
         hint: "when you no longer need that history, run `pgha-ctl backup now --resume-expiry`"
             .to_owned(),
     });
-    node.findings.warn("backup retention", warning);
+    let stored = known.stanza.as_ref().map_or(&[][..], |it| &it.backups);
+    let last = known.last_foreign_backup.as_deref();
+    let is_unchosen = known.is_primary && foreign_backups::suspend_expiry(backups, last, stored);
+    let unchosen = is_unchosen.then(|| Finding {
+        text: "no backup expires, because the repository has backups from before pgha".to_owned(),
+        hint: "choose a retention for all of them: set backup.keep on every member".to_owned(),
+    });
+    node.findings.warn("backup retention", warning.or(unchosen));
 }
 
 /// Publishes the findings for `status` and the other members, and clears resolved ones.

@@ -138,6 +138,7 @@ struct BackupState {
     /// Why the owner could not update its record.
     record_error: Option<String>,
     keeps_other_history: bool,
+    last_foreign_backup: Option<String>,
     /// The last scan since this primary began to archive.
     coverage: Option<Coverage>,
     /// Since when scans have been failing, and why.

@@ -128,7 +128,7 @@ async fn start_task(
     let name = &node.config.name;
     let (kind, title) = match request.what() {
         _ if request.by.is_empty() => return Ok(None),
-        What::Accept | What::Unspecified => return Ok(None),
+        What::Accept | What::FindWal | What::Unspecified => return Ok(None),
         What::Backup => ("backup", format!("{} backup", request.kind)),
         What::Check => ("backup_check", "check of WAL archiving".to_owned()),
         What::Proof => ("backup_prove", format!("test restore on {name}")),
@@ -188,9 +188,14 @@ async fn run(
             let is_operator = !request.by.is_empty();
             let text = list::check(&node, &backups, is_operator).await?;
             if is_operator {
+                check::ask_other_members(&node, &backups, &on_progress).await?;
                 list::check_continuity(&node, &backups, &on_progress).await?;
             }
             Ok(text)
+        }
+        (What::FindWal, _) => {
+            let found = check::find_wal(&backups, Some(request.wal_file)).await;
+            found.map(|()| String::new())
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
         (What::Place, _) => preview::compat::place_restore(&node, &backups).await,

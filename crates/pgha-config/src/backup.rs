@@ -37,6 +37,8 @@ pub struct BackupConfig {
     pub credentials_file: Option<PathBuf>,
     pub schedule: Live<Schedule>,
     pub retention: Live<Retention>,
+    /// Whether the user has chosen a retention, with `backup.keep` or with pgBackRest's options.
+    pub is_retention_given: Live<bool>,
     /// The schedule of restore tests.
     pub restore_test: Live<CronSchedule>,
     /// Maximum bytes of WAL waiting to be archived.
@@ -90,6 +92,9 @@ pub(crate) fn parse(
     let directory = data_dir.join("pgbackrest");
     let parameters = archive_parameters(&directory, cluster, wal_max);
     let parameters = UserParameters::from_member_config(&parameters);
+    let mut names = options.keys().chain(credentials.keys());
+    let is_retention_given =
+        resolver.is_given("backup.keep") || names.any(|it| it.ends_with("repo1-retention-full"));
     Ok(Some(BackupConfig {
         repository,
         options,
@@ -97,6 +102,7 @@ pub(crate) fn parse(
         credentials_file,
         schedule: schedule.into(),
         retention: retention.into(),
+        is_retention_given: is_retention_given.into(),
         restore_test: restore_test.into(),
         wal_max,
         is_wal_max_given: resolver.is_given(WAL_MAX),

@@ -44,7 +44,7 @@ pub enum ConfigError {
     #[error("configuration file {path:?}: {what}")]
     File { path: PathBuf, what: String },
     /// A value that is not accepted.
-    #[error("invalid {key} = {value:?} (from {origin}): {accepted}")]
+    #[error("invalid {key} = {:?} (from {origin}): {accepted}", shown(.key, .value))]
     Value {
         key: &'static str,
         value: String,
@@ -55,6 +55,13 @@ pub enum ConfigError {
     /// The value's type does not fit, or values contradict each other.
     #[error("{key}: {what}")]
     Refused { key: &'static str, what: String },
+    #[error(
+        "secret_file is not set, but {peer} is not on this host: create a cluster secret with \
+         `(umask 077; pgha secret new > {file:?})`, copy that file to every member, and add \
+         `--secret-file {file:?}`; or set `insecure: true` to let any host control the cluster and \
+         read its data"
+    )]
+    NoSecret { peer: String, file: PathBuf },
     #[error("environment variable {0} is not valid UTF-8; set it to plain text")]
     NotText(String),
     #[error(
@@ -76,6 +83,15 @@ pub enum ConfigError {
     /// Several errors, each on a line of its own.
     #[error("the configuration has {} errors:{}", .0.len(), lines(.0))]
     Several(Vec<Self>),
+}
+
+/// The value without the secret of a setting, because these errors reach `status` and the logs.
+fn shown(key: &str, value: &str) -> String {
+    let pair = value.split_once('=');
+    match pair.filter(|_| ["initial", "postgres.parameters"].contains(&key)) {
+        Some((name, value)) => format!("{name}={}", pgha_core::redact::value(name.trim(), value)),
+        None => value.to_owned(),
+    }
 }
 
 fn lines(errors: &[ConfigError]) -> String {

@@ -1,14 +1,15 @@
 //! Settings that a new cluster starts with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use pgha_core::Settings;
-use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX, SyncMode, waits_for_replicas};
+use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX, waits_for_replicas};
 use pgha_data::config::{ParameterTrust, UserParameters};
 use pgha_input::pair;
 
 use crate::error::ConfigError;
+use crate::ignored::CLUSTER_AUTH_KEYS;
 use crate::postgres::PostgresConfig;
 use crate::resolver::Resolver;
 
@@ -41,7 +42,11 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
         return Err(ConfigError::refused(KEY, why));
     }
     let parameters = &settings.postgres_parameters;
-    if let Err(error) = UserParameters::parse(parameters, ParameterTrust::DataOnly) {
+    let trust = match CLUSTER_AUTH_KEYS.iter().any(|key| resolver.is_given(key)) {
+        true => ParameterTrust::MayRunCode,
+        false => ParameterTrust::DataOnly,
+    };
+    if let Err(error) = UserParameters::parse(parameters, trust) {
         let item = given.get(&format!("{PARAMETER_PREFIX}{}", error.name));
         return Err(match item {
             Some(item) => resolver.refusal_of(KEY, item, error.why.to_string()),
@@ -52,20 +57,16 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
     Ok(settings)
 }
 
-/// Returns the settings if they set `key` explicitly. Some keys have a different default in a new
-/// cluster than in an older one.
-pub(crate) fn if_given<'a>(
-    resolver: &Resolver,
-    initial: &'a Result<Settings, ConfigError>,
-    key: &str,
-) -> Option<&'a Settings> {
-    let mut given = resolver.items(KEY).iter();
-    let is_given = given.any(|item| item.trim_start().starts_with(key));
-    initial.as_ref().ok().filter(|_| is_given)
+/// The keys that are set explicitly. Some have a different default in a new cluster than in an
+/// older one.
+pub(crate) fn keys(resolver: &Resolver) -> BTreeSet<String> {
+    let given = resolver.items(KEY).iter();
+    let given = given.filter_map(|item| pair::parse(item).ok());
+    given.map(|(key, _)| key.to_owned()).collect()
 }
 
-/// Returns `async` if a primary would run with a `synchronous_commit` that waits for no standby.
-pub(crate) fn implied_sync_mode(initial: &Settings, postgres: &PostgresConfig) -> Option<SyncMode> {
+/// Whether a primary would run with a `synchronous_commit` that waits for no standby.
+pub(crate) fn implies_async(initial: &Settings, postgres: &PostgresConfig) -> bool {
     const NAME: &str = "synchronous_commit";
     let (suffix, of_replicas) = (format!(".{NAME}"), format!("{ROLE_PREFIX}replica."));
     let scoped = initial.scoped_parameters.iter();
@@ -81,9 +82,7 @@ pub(crate) fn implied_sync_mode(initial: &Settings, postgres: &PostgresConfig) -
         .map(String::as_str)
         .chain(own.get(NAME))
         .chain(of_initdb);
-    values
-        .any(|value| !waits_for_replicas(value))
-        .then_some(SyncMode::Async)
+    values.any(|value| !waits_for_replicas(value))
 }
 
 /// Tolerates invalid initial settings if the member already has a store: an earlier release may

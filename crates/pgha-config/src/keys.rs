@@ -170,10 +170,12 @@ keys! {
         "Data center or availability zone of this member; sets the tag `site` when it first joins";
     "tags", Given::Flag("tag"), Pairs, "KEY=VALUE", "none",
         "Tag that this member has when it first joins, such as `priority=0`; later, use `pgha-ctl member set`";
-    "secret_file", Given::Flag("secret-file"), Text, "FILE", "none: unauthenticated",
+    "secret_file", Given::Flag("secret-file"), Text, "FILE", "none: only for a cluster on one host",
         "File containing the cluster secret from `pgha secret new`; must be the same on every member";
     "secret", Given::Variable("PGHA_SECRET"), Secret, "SECRET", "none",
         "Cluster secret, as an alternative to `secret_file`";
+    "insecure", Given::Flag("insecure"), Switch, "BOOL", "false",
+        "Without a secret, let any host that reaches `listen` control the cluster and read its data";
     "tls.ca_file", Given::Flag("tls-ca-file"), Text, "FILE", "none",
         "Certificate of the CA that signed all member certificates (PEM); used with or instead of the cluster secret";
     "tls.cert_file", Given::Flag("tls-cert-file"), Text, "FILE", "none",
@@ -202,8 +204,8 @@ keys! {
         "Listen address for PgBouncer in front of the read-write port, usually port 6432; for applications with many short sessions";
     "pooler.read_only", Given::Flag("pooler-ro"), Text, "IP:PORT", "none",
         "Listen address for PgBouncer in front of the read-only port";
-    "pooler.mode", Given::Flag("pooler-mode"), Text, "MODE", "transaction",
-        "Pool mode, which determines when a server connection returns to the pool: transaction, session or statement";
+    "pooler.mode", Given::Flag("pooler-mode"), Text, "MODE", "none: required with a pooler",
+        "Pool mode, which determines when a server connection returns to the pool: session, transaction or statement";
     "pooler.size", Given::Flag("pooler-size"), Text, "N", "20",
         "Server connections per user and database (1 to 10000)";
     "pooler.clients", Given::Flag("pooler-clients"), Text, "N", "1000",
@@ -223,7 +225,7 @@ keys! {
     "backup.incremental", Given::Flag("backup-incremental"), Text, "TIMES", "0 1 * * 1-6",
         "Cron schedule for incremental backups (changes since the last backup)";
     "backup.keep", Given::Flag("backup-keep"), Text, "N", "14d",
-        "Backup retention: a number of full backups (`4`) or a recovery window (`14d`)";
+        "Backup retention: a number of full backups (`4`) or a recovery window (`14d`). The default expires nothing while there are backups from before pgha";
     "backup.proof", Given::Flag("backup-proof"), Text, "TIMES", "0 5 * * 0",
         "Cron schedule for test restores: the latest backup is restored alongside the live data, then the copy is read and deleted";
     "backup.wal_max", Given::Flag("backup-wal-max"), Text, "SIZE", "16GiB",

@@ -31,7 +31,7 @@ pub struct ProcessEnv {
     /// The host name, if it is valid UTF-8.
     pub(crate) host_name: Option<String>,
     /// Whether other hosts may be looked up.
-    has_network: bool,
+    pub(crate) has_network: bool,
 }
 
 impl ProcessEnv {
@@ -87,13 +87,7 @@ impl ProcessEnv {
                 .iter()
                 .filter(|remote| listen.is_ipv6() || remote.is_ipv4());
             let remote = *reached.next().or_else(|| remote.first())?;
-            let any: IpAddr = match remote {
-                SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-                SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-            };
-            let socket = UdpSocket::bind((any, 0)).ok()?;
-            socket.connect(remote).ok()?;
-            Some(socket.local_addr().ok()?.ip())
+            source_address(remote)
         };
         if !self.has_network {
             return None;
@@ -106,6 +100,17 @@ impl ProcessEnv {
             }
         }
     }
+}
+
+/// The local address of the route to `remote`. Sends no packets.
+pub(crate) fn source_address(remote: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = match remote {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The items of each key that was given, from its highest source. Lists are not merged.

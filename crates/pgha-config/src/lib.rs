@@ -26,6 +26,7 @@ mod peers;
 mod pooler;
 mod postgres;
 mod reload;
+mod remote_peers;
 mod resolver;
 mod secret;
 mod standby;
@@ -40,7 +41,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::free_space::Reserve;
-use pgha_core::settings::{Sizes, SyncMode, SyncSite};
 use pgha_core::{Addresses, MemberName, Settings, Source};
 use pgha_runtime::environment::host_name;
 use pgha_runtime::live::Live;
@@ -62,6 +62,7 @@ pub use paths::watchdog_obstacle;
 pub use peers::PeerList;
 pub use pooler::{PoolMode, PoolerConfig};
 pub use postgres::{InitdbConfig, PostgresConfig};
+pub use remote_peers::load_members;
 pub use resolver::{Effective, ReportFormat, report};
 pub use virtual_ip::VirtualIpConfig;
 pub use warning::Warning;
@@ -84,13 +85,15 @@ pub struct Config {
     pub discover: Option<HostPort>,
     /// How many members form the cluster that `discover` finds.
     pub expect: usize,
-    /// The secrets that members authenticate with. `None` for an open cluster.
+    /// The secrets that members authenticate with. `None` if there are none.
     pub secrets: Option<Secrets>,
     /// The file with the secrets, unless they come from a variable.
     pub secret_file: Option<PathBuf>,
     /// The certificate files that this member authenticates with, in addition to the secret or
     /// instead of it.
     pub tls: Option<OwnFiles>,
+    /// Whether any host may control this member while the cluster requires no secret.
+    pub insecure: bool,
     /// Whether this member only votes, without a PostgreSQL.
     pub witness: bool,
     /// The tags that this member has when it first joins.
@@ -114,14 +117,8 @@ pub struct Config {
     pub source: Option<Source>,
     /// Whether a new cluster's HBA rules match clients by their real addresses, if set explicitly.
     pub client_addresses: Option<bool>,
-    /// How a new cluster's memory settings are sized, if set explicitly.
-    pub sizes: Option<Sizes>,
-    /// A new cluster's `sync.mode`, if set explicitly or implied by `synchronous_commit`.
-    pub sync_mode: Option<SyncMode>,
-    /// A new cluster's `sync.site`, if set explicitly.
-    pub sync_site: Option<SyncSite>,
-    /// A new cluster's `read.prefer_site`, if set explicitly.
-    pub read_prefer_site: Option<bool>,
+    /// The keys that `initial` sets explicitly, or that other keys imply.
+    pub initial_keys: BTreeSet<String>,
     /// Whether the file was written for Patroni, which replicates asynchronously by default.
     pub is_patroni: bool,
     /// Why the initial settings are invalid. Irrelevant once the cluster exists.
@@ -200,6 +197,7 @@ impl Config {
             }
         };
         (config.is_patroni, config.args) = (content.is_patroni, args.clone());
+        errors.extend(remote_peers::require_secret(&config, env).err());
         let mut warnings = config.warnings.get();
         content.overridden.retain(|key, _| !flags.contains_key(key));
         errors.extend(patroni::refuse_moved_data(&config, &content.overridden).err());
@@ -258,6 +256,8 @@ impl Config {
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The file in `data_dir` with the name that this member had at its last start.
 pub const NAME_FILE: &str = "member-name";
+/// The file in `data_dir` with the addresses of the other members.
+pub const MEMBERS_FILE: &str = "members.json";
 /// The file in `data_dir` with the name of the cluster, where 0.2.0 stored it as a number.
 pub const CLUSTER_FILE: &str = "cluster-name";
 const RAFT_DIR: &str = "raft";

@@ -69,19 +69,19 @@ pub(crate) fn parse(
     let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
     let members = postgres::members(&peers, &advertised)?;
     let initial = initial::parse(resolver);
-    let if_given = |key| initial::if_given(resolver, &initial, key);
-    let client_addresses = if_given("proxy.client_addresses").map(|it| it.client_addresses);
-    let sync_site = if_given("sync.site").map(|it| it.sync_site);
-    let read_prefer_site = if_given("read.prefer_site").map(|it| it.read_prefer_site);
-    let sizes = if_given("sizes").map(|it| it.sizes);
-    let sync_mode = if_given("sync.mode").map(|it| it.sync_mode);
+    let mut initial_keys = initial::keys(resolver);
+    let client_addresses = initial.as_ref().ok().map(|it| it.client_addresses);
+    let client_addresses =
+        client_addresses.filter(|_| initial_keys.contains("proxy.client_addresses"));
     let by_address = client_addresses != Some(false);
     let members = (is_new && !by_address).then_some(members.as_slice());
     postgres::check_hba(&postgres, members, is_new)?;
     let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
     let (initial, initial_error) =
         initial::ignore_error_if_formed(initial, &data_dir.join(RAFT_DIR))?;
-    let sync_mode = sync_mode.or_else(|| initial::implied_sync_mode(&initial, &postgres));
+    if initial::implies_async(&initial, &postgres) {
+        initial_keys.insert("sync.mode".to_owned());
+    }
     let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
     let mut warnings = Vec::new();
@@ -123,6 +123,7 @@ pub(crate) fn parse(
         secrets,
         secret_file,
         tls,
+        insecure: resolver.required("insecure", parse_bool)?,
         witness,
         tags,
         watchdog: paths::parse_watchdog(resolver, is_new)?,
@@ -136,10 +137,7 @@ pub(crate) fn parse(
         initial,
         source: standby::parse(resolver)?,
         client_addresses,
-        sizes,
-        sync_mode,
-        sync_site,
-        read_prefer_site,
+        initial_keys,
         is_patroni: false,
         initial_error,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,

@@ -12,6 +12,7 @@ use crate::resolver::Resolver;
 
 const LISTEN: &str = "pooler.listen";
 const READ_ONLY: &str = "pooler.read_only";
+const MODE: &str = "pooler.mode";
 const PARAMETERS: &str = "pooler.parameters";
 
 /// PgBouncer, as this member runs it.
@@ -54,12 +55,20 @@ pub(crate) fn parse(
     };
     let read_write = listen(LISTEN, None)?;
     let read_only = listen(READ_ONLY, read_write)?;
-    let mode = resolver.required("pooler.mode", str::parse)?;
+    let mode = resolver.optional(MODE, str::parse)?;
     let size = resolver.number("pooler.size", 1..=10_000)?;
     let clients = resolver.number("pooler.clients", 1..=100_000)?;
     let parameters = parameters(resolver)?;
-    let is_enabled = read_write.is_some() || read_only.is_some();
-    Ok(is_enabled.then_some(PoolerConfig {
+    if read_write.is_none() && read_only.is_none() {
+        return Ok(None);
+    }
+    let mode = mode.ok_or_else(|| ConfigError::Refused {
+        key: MODE,
+        what: "the pooler needs a mode: session works with every application; transaction shares \
+               connections, so that one client can inherit the settings of another"
+            .to_owned(),
+    })?;
+    Ok(Some(PoolerConfig {
         read_write,
         read_only,
         mode,
@@ -96,10 +105,9 @@ fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
 }
 
 /// When a client's server connection returns to the pool.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PoolMode {
     /// After each transaction.
-    #[default]
     Transaction,
     /// When the client disconnects.
     Session,

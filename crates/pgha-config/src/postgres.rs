@@ -10,7 +10,7 @@ use pgha_data::config::{
     ClientAuth, HbaAddress, HbaAddressError, HbaError, RESTORE_COMMAND, UserParameters,
     check_shared_hba, check_shared_ident, lint_hba,
 };
-use pgha_data::existing::{access_lines, ident_to_password};
+use pgha_data::existing::{access_lines, reject_ident};
 use pgha_input::{check_visible, pair};
 use pgha_runtime::live::Live;
 
@@ -77,7 +77,7 @@ pub(crate) fn parse(
         superuser_password: secret::password(resolver)?,
         replication_user,
         hba: parse_hba_lines(resolver, HBA_KEY)?.into(),
-        server_hba: Vec::from_iter(server_hba.iter().map(|line| ident_to_password(line))).into(),
+        server_hba: server_hba.into(),
         parameters: parameters.into(),
         restore_command: restore_command.into(),
         client_auth: resolver.required("postgres.client_auth", str::parse)?,
@@ -271,7 +271,7 @@ pub(crate) fn check_hba(
             .hba
             .get()
             .iter()
-            .map(|line| ident_to_password(line))
+            .map(|line| reject_ident(line))
             .collect(),
     };
     for (key, lines, members) in [

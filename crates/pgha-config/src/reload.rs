@@ -38,6 +38,7 @@ impl Config {
         if let Some((own, backup)) = self.backup.as_ref().zip(new.backup.as_ref()) {
             own.schedule.set(backup.schedule.get());
             own.retention.set(backup.retention.get());
+            own.is_retention_given.set(backup.is_retention_given.get());
             own.restore_test.set(backup.restore_test.get());
         }
         let is_in = |keys: &[&str], it: &Effective| keys.iter().any(|key| it.key.starts_with(key));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use pgha_data::existing::ident_to_password;
+use pgha_data::existing::reject_ident;
 
 use crate::address::HostPort;
 use crate::error::{ConfigError, Source};
@@ -128,7 +128,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
     let lines = config.postgres.hba.get().into_iter();
     warnings.extend(
         lines
-            .filter(|line| ident_to_password(line) != *line)
+            .filter(|line| reject_ident(line) != *line)
             .map(Warning::Ident),
     );
     match config.peers.len() {

@@ -52,6 +52,7 @@ pub use lsn::{Lsn, LsnError};
 pub use member::{Addresses, Member, MemberKind, Tags};
 pub use reason::{Reason, Severity};
 pub use settings::Settings;
+pub use settings::redact;
 pub use source::{Consent, Source, SourceHistory, SourceStatus};
 pub use state::{Applied, ClusterState, Fitness, Phase, Refusal};
 pub use text::Secret;

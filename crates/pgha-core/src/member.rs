@@ -86,6 +86,11 @@ pub struct Tags {
 }
 
 impl Tags {
+    /// Whether ordinary readers may be sent to the member.
+    pub const fn allow_reads(&self) -> bool {
+        !self.no_load_balance && !self.drained && self.apply_delay_ms == 0
+    }
+
     fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::MemberName;
 
+/// The item in which the primary is always right: a replica with other rules admits other clients.
+pub const RULES: &str =
+    "authentication rules (pgha.hba, pgha.ident, and reject rules in its configuration)";
+
 /// How well a member would replace the primary, best first. It ranks candidates, and never rules
 /// one out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,7 +70,13 @@ pub fn differences(
         let values = values.filter(|(_, value)| !value.is_empty());
         let (other, expected) = values.clone().max_by_key(|(name, value)| {
             let votes = values.clone().filter(|(_, it)| it == value).count();
-            (votes, Some(*name) == primary, Reverse(*name))
+            let is_primary = Some(*name) == primary;
+            (
+                is_primary && key == RULES,
+                votes,
+                is_primary,
+                Reverse(*name),
+            )
         })?;
         (value != expected).then(|| match value.is_empty() {
             true => format!("lacks {key}, which {other} has"),

@@ -41,7 +41,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
     ("Memory and prewarming", &["sizes", "prewarm."]),
     ("Vacuum and locks", &["vacuum.", "lock_queue_max"]),
     ("Corruption checks", &["verify."]),
-    ("Security", &["require_secret"]),
+    ("Security", &["require_secret", "implicit_reject"]),
 ];
 
 /// `PGHA_UPDATE_GOLDEN=1` regenerates the table instead of comparing it; review the diff.

@@ -33,6 +33,20 @@ impl PrivatePostmaster {
         self
     }
 
+    /// Adds `lines` to the configuration of `data_dir` through `file`. Unlike the command line, that
+    /// is hidden from other users, and `ALTER SYSTEM` overrides it.
+    pub fn configure_privately(
+        &mut self,
+        data_dir: &Path,
+        file: &Path,
+        lines: &str,
+    ) -> Result<&mut Self, FileError> {
+        let main = data_dir.join("postgresql.conf").display().to_string();
+        let main = main.replace('\\', r"\\").replace('\'', "''");
+        write_atomically(file, format!("include '{main}'\n{lines}").as_bytes())?;
+        Ok(self.set("config_file", file.display()))
+    }
+
     /// Listens only on a socket in `directory`, and writes an `hba_file` that trusts every login
     /// there. The caller must keep other users away from the socket.
     pub fn listen_privately(

@@ -7,6 +7,7 @@
 mod abandoned_record;
 mod partial;
 mod short;
+mod skipped;
 mod switch_points;
 
 use std::fs::{self, OpenOptions};
@@ -23,6 +24,7 @@ use crate::files::{
 pub use abandoned_record::{has_abandoned_record, skip_abandoned_record};
 pub use partial::remove_partial_segments;
 pub use short::keep_first_segment;
+pub use skipped::{placeholder_history, skipped_numbers};
 pub use switch_points::switch_points;
 
 /// The most files that one promotion may write. A larger gap is a mistake of the caller, and must

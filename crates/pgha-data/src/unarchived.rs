@@ -10,6 +10,9 @@ use crate::files::{At, FileError, names_in};
 use crate::segment::{segment_bytes, segment_number};
 use crate::timeline::history_name;
 
+/// The environment variable that tells pgha's own `archive_command` that PostgreSQL has shut down.
+pub const AFTER_SHUTDOWN: &str = "PGHA_AFTER_SHUTDOWN";
+
 const STATUS_DIR: &str = "pg_wal/archive_status";
 
 /// The waiting files of `timelines`, oldest first. Segments past the end of their timeline are left
@@ -58,9 +61,12 @@ pub fn mark_done(data_dir: &Path, name: &str) -> Result<(), FileError> {
 }
 
 /// Replaces the placeholders in an `archive_command`, as PostgreSQL does.
-pub fn expand(command: &str, name: &str) -> String {
+pub fn expand(command: &str, directory: &str, name: &str) -> String {
     let parts = command.split("%%");
-    let parts = parts.map(|it| it.replace("%p", "pg_wal/%f").replace("%f", name));
+    let parts = parts.map(|it| {
+        it.replace("%p", &format!("{directory}/%f"))
+            .replace("%f", name)
+    });
     parts.collect::<Vec<_>>().join("%")
 }
 
@@ -98,6 +104,6 @@ mod tests {
 
     #[test]
     fn placeholders_are_replaced() {
-        assert_eq!(expand("cp %p %%f/%%%f", "A"), "cp pg_wal/A %f/%A");
+        assert_eq!(expand("cp %p %%f/%%%f", "pg_wal", "A"), "cp pg_wal/A %f/%A");
     }
 }

@@ -140,7 +140,7 @@ async fn examine(
         check_primary(work_dir, &own, found).await?;
     }
     let to = target_binaries(work_dir, major)?;
-    if work_dir.node.access.is_open() && state.data_members().count() > 1 {
+    if !work_dir.node.access.requires_secret() && state.data_members().count() > 1 {
         found.obstacles.push(
             "connecting to other members' shadow instances requires a cluster secret: see \
              docs/security.md"

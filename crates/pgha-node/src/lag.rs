@@ -90,6 +90,11 @@ impl WalEndHistory {
         }
     }
 
+    /// The newest position.
+    pub fn last_end(&self) -> Option<Lsn> {
+        self.ends.back().map(|(end, _)| *end)
+    }
+
     /// How stale a replica at `replayed` may be, or `None` if it is older than every sample.
     pub fn age(&self, replayed: Lsn, now: Mono) -> Option<Duration> {
         let all = self.ends.iter().rev();

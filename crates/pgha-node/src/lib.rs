@@ -32,6 +32,7 @@ pub mod rundir;
 pub mod session_proxies;
 #[cfg(test)]
 mod single_member;
+pub mod skipped_timelines;
 pub mod status;
 pub mod store_rollback;
 mod wake;

@@ -154,6 +154,14 @@ pub fn commits_alone(state: &ClusterState) -> bool {
         && state.receiver().is_none()
 }
 
+/// Whether commits should wait for a standby, and have before. The first clone of a replica can take
+/// hours, in which a single server is as safe as it was.
+pub fn expects_standbys(state: &ClusterState) -> bool {
+    state.settings.sync_mode != SyncMode::Async
+        && !commits_alone(state)
+        && state.guaranteed_sets().is_some()
+}
+
 /// Reports that the primary's `synchronous_commit` defeats `sync.mode`. `settings set` rejects such
 /// a value, but it can also come from PostgreSQL's own files or a member's configuration.
 pub fn bypassed_standbys(state: &ClusterState, reports: &LatestReports) -> Option<Finding> {

@@ -95,7 +95,10 @@ impl Hook {
         if status.is_success() && !is_refusal(&response_body) {
             return Ok(());
         }
+        // Servers repeat the path, which is the credential of most webhooks.
+        let path = self.url.splitn(4, '/').nth(3).unwrap_or_default();
         let response_body = moved_to.unwrap_or_default() + &response_body;
+        let response_body = pgha_core::redact::without(&response_body, path);
         let response_body: String = crate::one_line(&response_body)
             .chars()
             .take(SHOWN_MAX)

@@ -25,6 +25,7 @@ const GAP: &str = "gap";
 const FAILING: &str = "failing";
 const REPOSITORY: &str = "repository";
 const TIMELINE: &str = "timeline";
+const FORMER_TIMELINE: &str = "former_timeline";
 const FIRST_TIMELINE: &str = "first_timeline";
 const AHEAD: &str = "ahead";
 const CONFLICT: &str = "conflict";
@@ -88,6 +89,8 @@ pub struct ArchiveCommand {
     pub file: PathBuf,
     /// PostgreSQL's data directory.
     pub data_dir: PathBuf,
+    /// The sidecar runs the command, for a primary that has shut down.
+    pub is_after_shutdown: bool,
 }
 
 impl ArchiveCommand {
@@ -96,6 +99,13 @@ impl ArchiveCommand {
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
             return Outcome::Retry;
         };
+        if self.is_after_shutdown {
+            if self.is_on_cluster_timeline(name) {
+                return self.send(name);
+            }
+            eprintln!("this member has not archived to the repository since pgha started");
+            return Outcome::Retry;
+        }
         let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
             if self.is_stopping() {
@@ -121,16 +131,18 @@ impl ArchiveCommand {
 
     /// Whether the file's timeline, the start of its name, is at most the cluster's.
     fn is_on_cluster_timeline(&self, name: &str) -> bool {
-        let stored = fs::read_to_string(self.directory.join(TIMELINE));
-        stored.is_ok_and(|stored| name.get(..TIMELINE_CHARS) <= Some(stored.as_str()))
+        let is_covered_by = |file| {
+            let stored = fs::read_to_string(self.directory.join(file));
+            stored.is_ok_and(|stored| name.get(..TIMELINE_CHARS) <= Some(stored.as_str()))
+        };
+        is_covered_by(TIMELINE) || self.is_after_shutdown && is_covered_by(FORMER_TIMELINE)
     }
 
     /// Whether PostgreSQL is shutting down, going by the status in line 8 of `postmaster.pid`.
     fn is_stopping(&self) -> bool {
         let text = fs::read_to_string(self.data_dir.join("postmaster.pid")).unwrap_or_default();
-        text.lines()
-            .nth(7)
-            .is_none_or(|state| state.trim() == "stopping")
+        let state = text.lines().nth(7);
+        !self.is_after_shutdown && state.is_none_or(|state| state.trim() == "stopping")
     }
 
     fn is_backlog_full(&self) -> bool {
@@ -146,12 +158,12 @@ impl ArchiveCommand {
         // blocks a timeline's number, and would replace the real one.
         let first = fs::read_to_string(self.directory.join(FIRST_TIMELINE)).unwrap_or_default();
         let wal = self.data_dir.join("pg_wal");
-        let is_taken = |name: &str| {
-            *name < *first
-                || (name.ends_with(".history")
-                    && fs::metadata(wal.join(name)).is_ok_and(|it| it.len() == 0))
+        let is_placeholder = |file: &Path| {
+            file.extension().is_some_and(|it| it == "history")
+                && fs::metadata(file).is_ok_and(|it| it.len() == 0)
         };
-        let is_renamed = is_taken(name);
+        let is_taken = |name: &str| *name < *first || is_placeholder(&wal.join(name));
+        let is_renamed = *name < *first || is_placeholder(&self.data_dir.join(&self.file));
         let pushed = match is_renamed {
             true if name.len() != SEGMENT_CHARS => return Outcome::Done,
             true => self.push_as(&format!("{name}{RENAMED}{first}")),
@@ -159,7 +171,8 @@ impl ArchiveCommand {
             // first failure. A history file, which PostgreSQL offers out of order, would time out.
             false => self.push(
                 &self.data_dir.join(&self.file),
-                name.ends_with(".history")
+                self.is_after_shutdown
+                    || name.ends_with(".history")
                     || failing_since(&self.directory).is_some()
                     || waiting_names(&self.data_dir).any(|it| is_taken(&it)),
             ),
@@ -376,6 +389,12 @@ pub fn record_timeline(directory: &Path, timeline: TimelineId) {
 /// Keeps this member from archiving until the next [`record_timeline`].
 pub fn suspend(directory: &Path) {
     let _ = fs::remove_file(directory.join(TIMELINE));
+    let _ = fs::remove_file(directory.join(FORMER_TIMELINE));
+}
+
+/// Like [`suspend`], but the sidecar may still archive what PostgreSQL leaves at its shutdown.
+pub fn record_end_of_primary(directory: &Path) {
+    let _ = fs::rename(directory.join(TIMELINE), directory.join(FORMER_TIMELINE));
 }
 
 /// Records that the segments of earlier timelines are archived under other names: see [`RENAMED`].

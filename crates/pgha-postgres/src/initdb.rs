@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::{Epoch, Secret, SystemIdentifier};
+use pgha_data::config::conf_text;
 use pgha_data::config::hba::SIDECAR_ROLE;
 use pgha_data::config::{ClientAuth, UserParameters, mark_hba_unused};
 use pgha_data::control::ControlData;
 use pgha_data::existing::{append_host_rule, store_initial_rules};
-use pgha_data::files::{remove_durably, sync_file_systems, write_atomically};
+use pgha_data::files::{At as _, remove_durably, sync_file_systems, write_atomically};
 use pgha_data::marker::{JobKind, Marker};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::swap::{clear_staging, finish_swap, swap_in};
@@ -110,8 +111,10 @@ pub async fn initdb(
         // user's.
         let hba_file = layout.run_dir.join("initdb.hba");
         let mut postmaster = PrivatePostmaster::default();
+        let conf_file = layout.run_dir.join("initdb.conf");
+        let lines = conf_text(post_init.parameters.iter()).at("write", &conf_file)?;
         postmaster
-            .set_all(post_init.parameters.iter())
+            .configure_privately(&staging, &conf_file, &lines)?
             .listen_privately(&layout.run_dir, &hba_file)?
             .set("port", PORT);
         let args = ["-c", POST_INIT_SCRIPT, "pgha-fill"]
@@ -130,6 +133,7 @@ pub async fn initdb(
         };
         let filled = run(step, &mut marker, print_line).await;
         remove_durably(&hba_file)?;
+        remove_durably(&conf_file)?;
         filled.map_err(|error| match error {
             JobError::Cancelled { .. } => error,
             error => JobError::PostInit(Box::new(error)),

@@ -43,6 +43,8 @@ pub struct SourceProbe {
     pub is_writable: bool,
     /// The timeline of its last checkpoint.
     pub checkpoint_timeline: TimelineId,
+    /// What a pgha source publishes of its settings, as JSON.
+    pub settings: Option<String>,
 }
 
 /// Why the source returned no usable status.
@@ -156,6 +158,7 @@ async fn connect(options: &SourceOptions) -> Result<Remote, SourceError> {
 /// The subset of the local probe query that an unprivileged role may run.
 const STATUS_SQL: &str = "\
 SELECT pg_catalog.has_function_privilege('pg_catalog.pg_ls_dir(text, boolean, boolean)', 'EXECUTE') AS may_list, \
+ pg_catalog.current_setting('pgha.settings', true) AS settings, \
  r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier, \
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS checkpointed, \
  CASE WHEN r THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
@@ -191,6 +194,7 @@ async fn query_status(options: &SourceOptions) -> Result<SourceProbe, SourceErro
         oldest_wal,
         is_writable,
         checkpoint_timeline,
+        settings: row.text("settings").map(str::to_owned),
     })
 }
 

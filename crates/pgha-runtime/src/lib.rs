@@ -13,5 +13,6 @@ pub mod net;
 pub mod resident;
 pub mod restart;
 pub mod scripts;
+pub mod socket_owner;
 pub mod tick;
 pub mod watched_files;

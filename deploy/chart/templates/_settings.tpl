@@ -13,6 +13,9 @@ max_replication_slots reserved_connections superuser_reserved_connections wal_le
 {{- define "pgha.settings" -}}
 {{- $all := list }}
 {{- range $key, $value := .Values.settings }}
+{{- if hasPrefix "postgres.hba." $key }}
+{{- fail (printf "settings.%s would keep admitting clients after its removal; move the rule to postgres.hba" $key) }}
+{{- end }}
 {{- $all = append $all (printf "%s=%s" $key (include "pgha.text" $value)) }}
 {{- end }}
 {{- $shared := include "pgha.sharedParameters" . | splitList " " | join "\n" | splitList "\n" }}

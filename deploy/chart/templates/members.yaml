@@ -107,13 +107,17 @@ spec:
               value: /run/tls/tls.key
             {{- end }}
             {{- end }}
+            {{- with .Values.postgres.hba }}
+            - name: PGHA_PG_HBA
+              value: {{ join "\n" . | replace "$(" "$$(" | quote }}
+            {{- end }}
             {{- if .Values.pooler.enabled }}
             - name: PGHA_POOLER_LISTEN
               value: 0.0.0.0:6432
             - name: PGHA_POOLER_RO
               value: 0.0.0.0:6433
             - name: PGHA_POOLER_MODE
-              value: {{ .Values.pooler.mode }}
+              value: {{ required "pooler.mode is missing: set session, or transaction if no client depends on session state" .Values.pooler.mode }}
             - name: PGHA_POOLER_SIZE
               value: {{ .Values.pooler.size | quote }}
             {{- end }}

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::Context;
+use pgha_core::Lsn;
 use pgha_harness::netns::Namespace;
 use pgha_harness::sql::Target;
 use tokio::process::Command;
@@ -16,11 +18,50 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes per query, so that a backlog from heavy load cannot make every query time out.
 const BATCH: usize = 20_000;
+const NEW_SLOT: &str = "new slot at ";
+
+/// Does what the owner of a consumer does about a lost slot: creates it, and notes where it begins.
+/// `is_lost` lasts until that is done.
+async fn replace_lost_slot(
+    port: &Target,
+    slot: &str,
+    file: &Path,
+    is_lost: &mut bool,
+) -> anyhow::Result<()> {
+    let session = port.connect(POLL_INTERVAL).await?;
+    let start = format!(
+        "SELECT confirmed_flush_lsn::text FROM pg_replication_slots WHERE slot_name = '{slot}'"
+    );
+    if session.rows(&start).await?.is_empty() {
+        *is_lost = true;
+        let create =
+            format!("SELECT pg_create_logical_replication_slot('{slot}', 'test_decoding')");
+        session.run(&create).await?;
+    }
+    if *is_lost {
+        let start: Option<String> = session.value(&start).await?;
+        let start = start.context("the slot is still being created")?;
+        append(file, &format!("\n{NEW_SLOT}{start}\n"))?;
+        *is_lost = false;
+    }
+    Ok(())
+}
+
+fn append(file: &Path, text: &str) -> std::io::Result<()> {
+    let mut file = File::options().create(true).append(true).open(file)?;
+    file.write_all(text.as_bytes())
+}
 
 /// Reads the slot every few seconds.
 pub(super) async fn poll(ports: Vec<Target>, slot: &str, file: PathBuf) {
+    let mut is_lost = false;
     for port in ports.iter().cycle() {
-        while matches!(read_once(port, slot, &file).await, Ok(BATCH..)) {}
+        if replace_lost_slot(port, slot, &file, &mut is_lost)
+            .await
+            .is_ok()
+        {
+            while matches!(read_once(port, slot, &file).await, Ok(BATCH..)) {}
+        }
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -34,11 +75,7 @@ async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<usi
     );
     let changes = session.rows(&peek).await?;
     let text: String = changes.iter().flat_map(|row| [row.get(1), "\n"]).collect();
-    File::options()
-        .create(true)
-        .append(true)
-        .open(file)?
-        .write_all(text.as_bytes())?;
+    append(file, &text)?;
     if let Some(last) = changes.last() {
         let lsn: &str = last.get(0);
         session
@@ -52,7 +89,15 @@ async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<usi
 
 /// Streams the slot with `pg_recvlogical`.
 pub(super) async fn stream(ports: Vec<Target>, slot: &str, file: PathBuf, bin: PathBuf) {
+    let mut is_lost = false;
     for port in ports.iter().cycle() {
+        if replace_lost_slot(port, slot, &file, &mut is_lost)
+            .await
+            .is_err()
+        {
+            sleep(RECONNECT_INTERVAL).await;
+            continue;
+        }
         let server = format!(
             "host={} port={} user=postgres dbname=postgres connect_timeout=4 tcp_user_timeout=8000",
             port.address.ip(),
@@ -89,4 +134,11 @@ pub(super) fn received(file: &Path) -> BTreeSet<(i32, i64)> {
         .lines()
         .filter_map(key)
         .collect()
+}
+
+/// Where the slots begin that the consumer's owner has created.
+pub(super) fn new_slots(file: &Path) -> Vec<Lsn> {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let starts = text.lines().filter_map(|line| line.strip_prefix(NEW_SLOT));
+    starts.filter_map(|start| start.parse().ok()).collect()
 }

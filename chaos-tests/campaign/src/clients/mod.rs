@@ -168,6 +168,11 @@ fn changes_file(world: &World<'_>, slot: &str) -> PathBuf {
     world.root.join(format!("{slot}.log"))
 }
 
+/// Where the consumer has started again after it found its slot missing.
+pub(crate) fn new_slots(world: &World<'_>, slot: &str) -> Vec<pgha_core::Lsn> {
+    consumer::new_slots(&changes_file(world, slot))
+}
+
 /// The keys of the rows that the consumer of a slot has received.
 pub(crate) fn consumed(world: &World<'_>, slot: &str) -> BTreeSet<(i32, i64)> {
     consumer::received(&changes_file(world, slot))

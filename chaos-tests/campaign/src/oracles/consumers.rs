@@ -1,4 +1,4 @@
-//! A logical consumer misses rows only after an unplanned failover, and `events` announces that.
+//! A logical consumer misses rows only after an unplanned failover, and gets an error first.
 
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ fn creations<'a>(evidence: &'a Evidence<'_>, slot: &str) -> Result<Vec<(&'a Even
 
 pub(super) fn missed_rows_are_announced(evidence: &Evidence<'_>) -> Result<()> {
     for (slot, received) in &evidence.consumed {
-        let creations = creations(evidence, slot)?;
         let (got, missed): (Vec<_>, Vec<_>) = evidence
             .kept()
             .partition(|row| received.contains(&row.key()));
@@ -43,11 +42,11 @@ pub(super) fn missed_rows_are_announced(evidence: &Evidence<'_>) -> Result<()> {
                 .filter(|it| it.attempt.writer == row.attempt.writer);
             // That row's position precedes its commit, so the one after it gives the bound.
             let bound = later.filter(|it| it.key() > row.key()).nth(1);
-            let is_announced = creations.iter().any(|(_, start)| {
+            let is_announced = evidence.new_slots[slot].iter().any(|start| {
                 row.attempt.before_commit <= Some(*start)
                     && bound.is_none_or(|next| Some(*start) <= next.attempt.before_commit)
             });
-            ensure!(is_announced, "slot {slot} skipped {row:?} without an event");
+            ensure!(is_announced, "slot {slot} skipped {row:?} without an error");
         }
     }
     Ok(())

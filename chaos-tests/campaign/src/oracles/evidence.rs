@@ -17,6 +17,8 @@ pub(crate) struct Evidence<'a> {
     pub(crate) present: Keys,
     /// The rows that the consumer of each slot received.
     pub(crate) consumed: Vec<(&'static str, Keys)>,
+    /// Where each consumer started again after it found its slot missing.
+    pub(crate) new_slots: std::collections::BTreeMap<&'static str, Vec<pgha_core::Lsn>>,
     /// Whether the binaries record operations and downtime.
     pub(crate) has_operations: bool,
 }

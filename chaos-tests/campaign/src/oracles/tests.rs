@@ -102,6 +102,7 @@ fn failing(falsify: impl FnOnce(&mut Evidence<'_>)) -> Vec<&'static str> {
         },
         present: keys(),
         consumed: vec![("polled", keys())],
+        new_slots: [("polled", Vec::new())].into(),
         rows,
         has_operations: true,
     };
@@ -195,16 +196,14 @@ fn a_consumer_may_miss_rows_only_after_an_announced_failover() {
     let announced = |cause: &str| {
         failing(|it| {
             miss(it);
+            it.new_slots.insert("polled", vec![Lsn(110)]);
             last_change(it).entry.cause = cause.to_owned();
             it.reported.events.insert(Event {
                 at: time(121),
                 by: "pgha".to_owned(),
                 kind: "slot_made".to_owned(),
                 member: Some("n2".to_owned()),
-                text: format!(
-                    "logical slot polled was created on n2: from {} onward",
-                    Lsn(110)
-                ),
+                text: format!("logical slot polled begins on n2: from {} onward", Lsn(110)),
             });
         })
     };

@@ -184,6 +184,7 @@ fn configure(world: &World<'_>, host: &Host, member: &mut Member) -> anyhow::Res
             &format!("{}:{POOLER_PORT}", host.port.address.ip()),
         );
         member.set_flag("--pooler-size", "3");
+        member.set_flag("--pooler-mode", "transaction");
     }
     if features.has(Feature::PromotionHook) {
         let hook = world.write_file(&format!("{}.hook", host.name), PROMOTION_HOOK)?;

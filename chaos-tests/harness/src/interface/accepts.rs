@@ -14,8 +14,12 @@ use super::BinaryRunner;
 use super::split_line;
 use crate::ctl::CommandOutput;
 
-/// The least that a configuration needs.
-const MINIMAL_CONFIG: [(&str, &str); 2] = [("name", "n1"), ("advertise", "127.0.0.1:7400")];
+/// The least that a configuration needs, whichever key is added.
+const MINIMAL_CONFIG: [(&str, &str); 3] = [
+    ("name", "n1"),
+    ("advertise", "127.0.0.1:7400"),
+    ("pooler.mode", "session"),
+];
 
 /// Returns why the input in this line is rejected, if it is.
 pub(super) fn rejection_reason(
@@ -31,7 +35,7 @@ pub(super) fn rejection_reason(
         "setting" => check_each_value(rest, |key, value| {
             let setting = format!("--initial={key}={value}");
             let base = MINIMAL_CONFIG.map(|(key, value)| format!("--{key}={value}"));
-            let [name, advertise] = &base;
+            let [name, advertise, _] = &base;
             let words = ["pgha", "check-config", name, advertise, &setting];
             Ok(failure_message(&runner.run(&words, &[])?))
         }),

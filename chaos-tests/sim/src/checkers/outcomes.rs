@@ -57,7 +57,7 @@ impl Checkers {
         }
     }
 
-    /// After a switchover that is done, the new primary has not had to create a slot again.
+    /// After a switchover that is done, the new primary has the slots, and has created none.
     fn check_slots_kept(&mut self, world: &World, record: &Record, epoch: Epoch) {
         let Some(Attempt::Handover { slots, .. }) =
             record.attempt.as_ref().filter(|_| !record.allow_slot_loss)
@@ -65,11 +65,14 @@ impl Checkers {
             return;
         };
         let primary = world.truth.primary().filter(|it| it.epoch == epoch);
-        let sidecar =
-            primary.and_then(|it| world.nodes[world.index_of(&it.node)?].sidecar.as_ref());
+        let node = primary.and_then(|it| Some(&world.nodes[world.index_of(&it.node)?]));
+        let sidecar = node.and_then(|it| it.sidecar.as_ref());
+        let data = node.and_then(|it| it.disk.data.as_ref());
         for slot in slots {
             self.count("switchover with a slot");
-            if sidecar.is_some_and(|it| it.local.slots_made.contains_key(slot)) {
+            if sidecar.is_some_and(|it| it.local.slots_made.contains_key(slot))
+                || data.is_some_and(|it| !it.declared.contains_key(slot))
+            {
                 self.fail(
                     world,
                     Violation::FalseOutcome {

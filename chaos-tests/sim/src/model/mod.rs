@@ -123,6 +123,8 @@ pub struct World {
     pub operator_interventions: u32,
     /// The slot that its consumer read last, and how far.
     pub consumed: Option<(u64, Lsn)>,
+    /// The generation whose state had that slot.
+    slot_recorded_in: Option<pgha_core::Generation>,
     /// The slot and position that the consumer last read on each node.
     pub consumed_at: BTreeMap<usize, (u64, Lsn)>,
     /// The transcript of a scripted run; `None` if the faults are random.

@@ -286,6 +286,7 @@ impl World {
             is_delayed: false,
             is_replay_blocked: postgres.replayed.is_some(),
             waiting_commit,
+            overrides_standbys: postgres.standby_names.is_foreign,
             idle_xmin_slots: Vec::new(),
             attaching,
         };

@@ -123,6 +123,7 @@ impl World {
             manual_promotion_armed: false,
             operator_interventions: 0,
             consumed: None,
+            slot_recorded_in: None,
             consumed_at: BTreeMap::new(),
             transcript: None,
             mutant,

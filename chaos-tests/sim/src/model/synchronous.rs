@@ -21,6 +21,8 @@ pub struct StandbyNames {
     pub set: SyncSet<MemberName>,
     /// A name that no standby has: backends wait, and nothing releases them.
     pub placeholder: bool,
+    /// An operator has set it with `ALTER SYSTEM`.
+    pub is_foreign: bool,
 }
 
 impl StandbyNames {
@@ -30,11 +32,11 @@ impl StandbyNames {
         match tree {
             Tree::Primary { .. } => Self {
                 set,
-                placeholder: false,
+                ..Self::default()
             },
             Tree::Unknown | Tree::Empty | Tree::Standby { .. } => Self {
                 placeholder: set.confirmations() > 0,
-                set: SyncSet::empty(),
+                ..Self::default()
             },
         }
     }
@@ -152,8 +154,10 @@ impl World {
         }
         let postgres = n.postgres.as_mut().filter(|p| p.id == id && runs);
         if let Some(postgres) = postgres {
-            let placeholder = false;
-            let standby_names = StandbyNames { set, placeholder };
+            let standby_names = StandbyNames {
+                set,
+                ..StandbyNames::default()
+            };
             postgres.standby_names = standby_names.clone();
             postgres.waits = if barrier {
                 standby_names.waits()
@@ -175,6 +179,20 @@ impl World {
             self.probe_soon(node);
         }
         self.mark_dirty(node);
+    }
+
+    /// An operator empties the list with `ALTER SYSTEM`, and reloads.
+    pub(crate) fn override_standby_names(&mut self, node: usize) {
+        if let Some(postgres) = &mut self.nodes[node].postgres {
+            postgres.standby_names = StandbyNames {
+                is_foreign: true,
+                ..StandbyNames::default()
+            };
+            postgres.waits = false;
+            for sender in postgres.senders.values_mut() {
+                sender.standby_names = postgres.standby_names.clone();
+            }
+        }
     }
 
     /// How long a process takes to reload its configuration.

@@ -212,6 +212,7 @@ impl World {
             return;
         }
         let loads = self.healed.is_none() && self.chance(2);
+        let resynchronizes = self.healed.is_none() && self.chance(5);
         let origin = self.fresh_id();
         let before = self.consumed;
         let n = &mut self.nodes[node];
@@ -221,6 +222,22 @@ impl World {
             data.insert(LOAD_BYTES, timeline, RecordKind::Background, origin);
             self.on_wal_written(node);
             return;
+        }
+        let state = &n.disk.state;
+        if resynchronizes
+            && state.slots_missing.contains_key(FEED)
+            && !data.declared.contains_key(FEED)
+        {
+            let slot = DeclaredSlotState {
+                logical: true,
+                id: origin,
+                from: data.end(),
+            };
+            data.declared.insert(FEED.to_owned(), slot);
+            (self.consumed, self.slot_recorded_in) = (None, None);
+            self.consumed_at.clear();
+            self.count("lost slot replaced by its owner");
+            return self.probe_soon(node);
         }
         let (end, kept_from) = (data.flushed, data.kept_from);
         let feed = data.declared.get_mut(FEED);
@@ -234,8 +251,10 @@ impl World {
         // An operator may go back to a former primary, whose slot stands where the consumer left
         // it, on another timeline.
         let before = here.filter(|here| *here == (feed.id, from)).or(before);
-        // A recreated slot lacks earlier changes, and the journal records that.
-        let read = before.filter(|(made, _)| *made == feed.id);
+        // Only a slot that the cluster has not recorded may be replaced without its owner (P25).
+        let is_recorded = self.slot_recorded_in == Some(state.generation);
+        self.slot_recorded_in = state.slots_made.get(FEED).map(|_| state.generation);
+        let read = before.filter(|(made, _)| *made == feed.id || is_recorded);
         let read = read.map(|(_, read)| read);
         self.observe(Observation::Consumed { node, from, read });
     }

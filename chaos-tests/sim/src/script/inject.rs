@@ -62,6 +62,10 @@ impl ScriptRunner {
                 let node = self.resolve(&who)?;
                 self.simulation.world.hang(node);
             }
+            Directive::OverrideStandbys(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.override_standby_names(node);
+            }
             Directive::HangReceiver(who) => self.postgres(&who)?.has_stuck_receiver = true,
             Directive::IncompleteRecord(who) => self.postgres(&who)?.has_incomplete_record = true,
             Directive::Sessions(who, count) => self.postgres(&who)?.idle_sessions = count,
@@ -142,9 +146,9 @@ impl ScriptRunner {
                 let node = self.resolve(&who)?;
                 self.simulation.world.nodes[node].health.backlog = span;
             }
-            Directive::WithholdWal(who) => {
+            Directive::WithholdWal(who, withholds) => {
                 let node = self.resolve(&who)?;
-                self.simulation.world.nodes[node].health.sends_no_wal = true;
+                self.simulation.world.nodes[node].health.sends_no_wal = withholds;
             }
             Directive::HealDataDisk(who) => {
                 let node = self.resolve(&who)?;

@@ -145,7 +145,9 @@ enum Directive {
     /// A promotion of this member replays WAL for this long first.
     Backlog(MemberRef, Nanos),
     /// This member sends its standbys history files, and no WAL.
-    WithholdWal(MemberRef),
+    WithholdWal(MemberRef, bool),
+    /// An operator empties `synchronous_standby_names` on this member.
+    OverrideStandbys(MemberRef),
     /// This member's WAL receiver exits only when killed.
     HangReceiver(MemberRef),
     /// This member's WAL ends in the middle of a record.

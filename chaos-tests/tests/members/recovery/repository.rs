@@ -14,7 +14,10 @@ use super::{
     boot, ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows,
     until_finding, with_backup,
 };
-use crate::helpers::{TIMEOUT, assert_prints, metric_of, until_prints, until_rows, until_value};
+use crate::helpers::{
+    TIMEOUT, assert_prints, metric_of, path_string, primary_first, until_prints, until_rows,
+    until_value,
+};
 use crate::standby_cluster::{demote_to_standby, insert_rows};
 
 async fn listed(cluster: &Cluster, what: &str) -> Result<usize> {
@@ -48,6 +51,38 @@ async fn a_deleted_segment_is_reported_and_followed_by_a_backup() -> Result<()> 
     assert_eq!(listed(&cluster, "windows").await?, 2, "nothing has expired");
     ensure!(metric_of(&cluster, "n1", "pgha_backup_restorable_age_seconds").await? < 30);
     assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_sidecar_leaves_every_commit_in_the_repository() -> Result<()> {
+    let mut cluster = with_backup(options(2)).await?;
+    let [primary, replica] = primary_first(&cluster).await?;
+    for name in [&replica, &primary] {
+        cluster.member_mut(name)?.stop(TIMEOUT).await?;
+    }
+    assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+
+    // Without its record, pgha takes the backups for those of another tool.
+    run_ok(Command::new("find").args([
+        &repository(&cluster),
+        "-name",
+        "pgha-owner.json",
+        "-delete",
+    ]))?;
+    let unshared = cluster.scratch.path().join("unshared");
+    cluster.account.create_dir(&unshared, 0o700)?;
+    cluster
+        .member_mut(&replica)?
+        .set_flag("--backup-repository", &path_string(&unshared));
+    boot(&mut cluster).await?;
+    until_finding(&cluster, "warning", "backups from before pgha").await?;
+    let check = cluster.ctl().run(&["backup", "check"]).await?;
+    ensure!(
+        check.stderr.contains("is not the same storage"),
+        "{check:?}"
+    );
     cluster.finish();
     Ok(())
 }

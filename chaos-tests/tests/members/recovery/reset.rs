@@ -7,7 +7,9 @@ use pgha_harness::process::run_ok;
 use pgha_harness::{Cluster, plain, wait};
 
 use super::{boot, ctl, options, power_off, repository, with_backup};
-use crate::helpers::{TIMEOUT, assert_prints, primary_first, set, until_prints, until_rows};
+use crate::helpers::{
+    TIMEOUT, assert_prints, primary_first, set, until_prints, until_rows, until_value,
+};
 use crate::standby_cluster::{insert_rows, source};
 
 fn reset(cluster: &Cluster, name: &str, more: &[&str]) -> Result<String> {
@@ -62,6 +64,14 @@ async fn the_data_and_the_settings_outlive_all_raft_stores() -> Result<()> {
 async fn manually_promoted_data_becomes_the_first_primary() -> Result<()> {
     let (mut cluster, _) = source(3).await?;
     let [old, promoted, other] = primary_first(&cluster).await?;
+    let chosen = [
+        "postgres.hba.10=host all intern all reject",
+        "sync.site=any",
+        "sync.mode=strict",
+    ];
+    set(&cluster, &chosen).await?;
+    let is_published = "SELECT current_setting('pgha.settings') ~ 'intern'";
+    until_value(&cluster.direct(&promoted)?, is_published, &true).await?;
     until_rows(&cluster, "notes", 100).await?;
     power_off(&mut cluster)?;
     for name in [&old, &other] {
@@ -88,6 +98,14 @@ async fn manually_promoted_data_becomes_the_first_primary() -> Result<()> {
     boot(&mut cluster).await?;
     until_rows(&cluster, "notes", 100).await?;
     until_rows(&cluster, "manual", 1).await?;
+    wait::until("the former settings", TIMEOUT, || async {
+        let shown: serde_json::Value = cluster.ctl().json(&["settings", "show"]).await?;
+        for (key, value) in chosen.iter().filter_map(|it| it.split_once('=')) {
+            ensure!(shown["values"][key] == value, "{shown}");
+        }
+        Ok(())
+    })
+    .await?;
     cluster.finish();
     Ok(())
 }

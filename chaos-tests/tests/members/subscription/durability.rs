@@ -7,7 +7,9 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use super::create_subscription_sql;
-use crate::helpers::{TIMEOUT, kill_primary, primary_first, set, until_prints, until_value};
+use crate::helpers::{
+    TIMEOUT, kill_primary, others, primary_first, set, until_prints, until_value,
+};
 
 /// Sends a signal to the WAL senders of the members.
 async fn signal_senders(primary: &Target, signal: &str) -> anyhow::Result<()> {
@@ -138,6 +140,22 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
         .value("SELECT current_setting('server_version_num')::int")
         .await?;
     let holds_back = version >= 170_007 && version != 180_000;
+    // PostgreSQL's own copy is temporary until the consumer has read past its start.
+    for name in others(&cluster, &primary)
+        .iter()
+        .filter(|_| version >= 170_000)
+    {
+        wait::until("a lasting copy", TIMEOUT, || async {
+            port.run("SELECT pg_log_standby_snapshot()").await?;
+            port.run("SELECT pg_logical_slot_get_changes('changes', NULL, NULL)")
+                .await?;
+            let lasts =
+                "SELECT NOT temporary FROM pg_replication_slots WHERE slot_name = 'changes'";
+            ensure!(cluster.direct(name)?.value::<bool>(lasts).await?);
+            Ok(())
+        })
+        .await?;
+    }
 
     signal_senders(&port, "STOP").await?;
     source
@@ -156,7 +174,18 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
     }
     kill_primary(&mut cluster, &primary).await?;
     until_value(&port, "SELECT count(*) FROM told", &100_i64).await?;
-    wait::until("the consumer", TIMEOUT, || port.run(consume)).await?;
+    wait::until("the consumer", TIMEOUT, || async {
+        match port.run(consume).await {
+            // Before PostgreSQL 17, a new copy is usable only once the consumer has read past it.
+            Err(_) if version < 170_000 => {
+                let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
+                ensure!(doctor.contains("logical slot changes is lost"), "{doctor}");
+                Ok(())
+            }
+            read => read,
+        }
+    })
+    .await?;
     if !holds_back {
         until_prints(
             &cluster.ctl(),

@@ -135,7 +135,7 @@ impl CheckRequest<'_> {
         };
         let view = joined.raft.state().borrow().clone();
         let member = view.state.members.get(&self.node.config.name);
-        member.is_some_and(|member| member.tags.no_load_balance || member.tags.drained)
+        member.is_some_and(|member| !member.tags.allow_reads())
     }
 
     fn is_sync_standby(&self) -> bool {

@@ -1,13 +1,10 @@
 //! The settings of the whole cluster as the HTTP port shows them: without a token every host that
 //! reaches it can read them.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use pgha_core::ClusterState;
-use pgha_core::settings::HBA_PREFIX;
+use pgha_core::{ClusterState, redact};
 use pgha_proto::json::patroni::{Configuration, Postgresql};
 
 use super::HttpState;
@@ -27,7 +24,7 @@ pub(super) async fn settings(
 fn configuration(state: &ClusterState) -> Configuration {
     let settings = &state.settings;
     let mut parameters = settings.postgres_parameters.clone();
-    redact(&mut parameters);
+    redact::all(&mut parameters);
     Configuration {
         ttl: settings.lease_ms.div_ceil(1000),
         maximum_lag_on_failover: settings.max_lag_on_failover,
@@ -38,23 +35,6 @@ fn configuration(state: &ClusterState) -> Configuration {
             parameters,
         },
     }
-}
-
-/// Hides the values that may hold a password.
-pub(super) fn redact(settings: &mut BTreeMap<String, String>) {
-    for (key, value) in settings {
-        if may_hold_secret(key, value) {
-            "<redacted>".clone_into(value);
-        }
-    }
-}
-
-/// Whether a setting may contain a password, as a command or a line of `pg_hba.conf` can
-/// (`ldapbindpasswd`, `radiussecrets`).
-fn may_hold_secret(key: &str, value: &str) -> bool {
-    let has = |word| value.to_ascii_lowercase().contains(word);
-    let is_command = key.ends_with("_command") && !value.is_empty();
-    is_command || key.starts_with(HBA_PREFIX) && (has("passwd") || has("secret"))
 }
 
 #[cfg(test)]
@@ -77,24 +57,5 @@ mod tests {
         });
         let actual = serde_json::to_value(configuration(&state)).expect("written");
         assert_eq!(actual, expected);
-    }
-
-    #[test]
-    fn passwords_in_settings_are_not_shown() {
-        let ldap = "host all all all ldap ldapserver=a ldapBindPasswd=\"x y\"";
-        for (key, value, is_secret) in [
-            ("postgres.parameters.archive_command", "curl -u a:b", true),
-            ("postgres.member.n1.archive_command", "curl -u a:b", true),
-            ("postgres.parameters.archive_command", "", false),
-            ("postgres.hba.10-app", ldap, true),
-            (
-                "postgres.hba.20-all",
-                "host all all all scram-sha-256",
-                false,
-            ),
-            ("sync.mode", "async", false),
-        ] {
-            assert_eq!(may_hold_secret(key, value), is_secret, "{key}");
-        }
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn context(dir: &TempDir) -> Arc<Context> {
     let context = Context::new(
         config,
         Mono::ZERO,
-        Arc::new(Access::open()),
+        Arc::new(Access::without_secret(true)),
         formation,
         None,
         ports.stats(),

@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use pgha_core::TimelineId;
 use pgha_data::ControlData;
 use pgha_data::config::RESTORE_COMMAND;
+use pgha_data::config::conf_text;
 use pgha_data::environment::postgres_environment;
 use pgha_data::existing::read_conf;
 use pgha_data::files::{names_in, remove_durably};
@@ -53,14 +54,16 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
     let calls = run_dir.join("restore.calls");
     fs::write(&calls, "").map_err(|error| format!("{}: {error}", calls.display()))?;
     let mut postmaster = PrivatePostmaster::default();
+    let line = conf_text([(RESTORE_COMMAND, &*recording(command, &calls))]);
+    let line = line.map_err(|error| format!("{RESTORE_COMMAND}: {error}"))?;
     postmaster
-        .listen_privately(run_dir, &run_dir.join("restore.hba"))
+        .configure_privately(data_dir, &run_dir.join("restore.conf"), &line)
+        .and_then(|it| it.listen_privately(run_dir, &run_dir.join("restore.hba")))
         .map_err(|error| error.to_string())?
         .detach_from_cluster()
         .supervise()
         .set_all(before.standby_minimums.limits())
         .set("port", Purpose::CatchUp.port())
-        .set(RESTORE_COMMAND, recording(command, &calls))
         // Other servers may have archived timelines of their own.
         .set("recovery_target_timeline", timeline)
         .set_all([

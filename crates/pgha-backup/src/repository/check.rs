@@ -3,18 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_core::Level;
 use pgha_data::effective_user_name;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing_since, is_known_repository, record_repository};
-use tokio::time::Instant;
+use pgha_proto::v1;
+use pgha_proto::v1::run_backup_request::What;
+use tokio::time::{Instant, timeout};
 
 use crate::conf::reload_credentials;
+use crate::requests::run_on;
 use crate::{Backups, BoxedProgressFn};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(70);
 /// While the cluster has no primary yet.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -173,26 +178,72 @@ pub(crate) async fn ensure_stanza(
     backups.query_repository(REPOSITORY_TIMEOUT).await.map(drop)
 }
 
+/// Returns the delay until the next check.
+async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
+    match find_wal(backups, last_archived_by_primary(joined)).await {
+        Ok(()) => POLL_INTERVAL,
+        Err(_) => RETRY_DELAY,
+    }
+}
+
 /// Detects a repository directory that is local to this host. After a failover its backups would
 /// start from scratch, and WAL would be missing.
-async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
-    let archived = last_archived_by_primary(joined);
-    let Ok(stanza) = backups.query_repository(REPOSITORY_TIMEOUT).await else {
-        return RETRY_DELAY;
-    };
+pub(crate) async fn find_wal(backups: &Backups, archived: Option<String>) -> Result<(), String> {
+    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
     if stanza.exists {
         let config = &backups.config;
         record_repository(&config.directory, &config.repository.to_string());
     }
     // WAL file names of older timelines sort before those of newer ones.
-    if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {
-        backups.state().read_error = Some(format!(
-            "{} is not the same storage here as on the primary: WAL file {archived} is missing",
-            backups.config.repository
-        ));
-        return RETRY_DELAY;
+    let Some(missing) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived))
+    else {
+        return Ok(());
+    };
+    let why = format!(
+        "{} is not the same storage here as on the primary: WAL file {missing} is missing",
+        backups.config.repository
+    );
+    backups.state().read_error = Some(why.clone());
+    Err(why)
+}
+
+/// Has every other data member look for the WAL file that this primary archived last.
+pub(crate) async fn ask_other_members(
+    node: &Node,
+    backups: &Backups,
+    on_progress: &BoxedProgressFn,
+) -> Result<(), String> {
+    let joined = node.joined().ok_or("this member has no cluster yet")?;
+    let state = Arc::clone(&joined.raft.state().borrow().state);
+    if state.level < Level::V0_7 {
+        return Ok(());
     }
-    POLL_INTERVAL
+    let request = v1::RunBackupRequest {
+        what: What::FindWal.into(),
+        wal_file: (backups.query_repository(REPOSITORY_TIMEOUT).await?.archived)
+            .unwrap_or_default(),
+        ..v1::RunBackupRequest::default()
+    };
+    let silent: BoxedProgressFn = Box::new(|_| {});
+    let mut errors = Vec::new();
+    for (name, _) in state.data_members() {
+        if *name == node.config.name {
+            continue;
+        }
+        if joined.latest_reports().report(name).is_none() {
+            on_progress(format!("{name} is unreachable, and was not checked"));
+            continue;
+        }
+        match timeout(MEMBER_TIMEOUT, run_on(node, name, request.clone(), &silent)).await {
+            Ok(Ok(_)) => on_progress(format!("{name} reads the same repository")),
+            Ok(Err(why)) => errors.push(format!("{name}: {why}")),
+            Err(_) => errors.push(format!("{name} did not answer")),
+        }
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(format!("the primary archives, but {}", errors.join("; "))),
+    }
 }
 
 fn last_archived_by_primary(joined: &Joined) -> Option<String> {

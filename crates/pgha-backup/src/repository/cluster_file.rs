@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -35,6 +35,18 @@ pub(crate) struct ClusterFile {
     pub(crate) tablespace_created_at: Option<i64>,
     /// Any control file of the cluster, in Base64.
     control: String,
+}
+
+impl ClusterFile {
+    /// The settings for a new cluster from `data_dir`: those of the repository, which are the latest,
+    /// or else those in the data. `is_copy` means that the original may keep running.
+    pub(crate) fn settings_for(&self, data_dir: &Path, is_copy: bool) -> Option<StoredSettings> {
+        let stored = (*self != Self::default()).then(|| self.settings.clone());
+        let settings = stored.or_else(|| StoredSettings::of_data(data_dir))?;
+        Some(settings.for_restore(is_copy, |file| {
+            !file.starts_with('/') || Path::new(file).exists()
+        }))
+    }
 }
 
 /// Writes the file, unless the repository has it as it should be.

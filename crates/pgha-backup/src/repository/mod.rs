@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod cluster_file;
 pub(crate) mod continuity;
 pub(crate) mod damage;
+pub(crate) mod foreign_backups;
 pub(crate) mod owner_file;
 pub(crate) mod ownership;
 #[cfg(test)]

@@ -29,6 +29,9 @@ pub(crate) struct OwnerRecord {
     pub(crate) branches: BTreeMap<TimelineId, Branch>,
     /// Nothing is expired, because pgBackRest would also expire the other history.
     pub(crate) keeps_other_history: bool,
+    /// The label of the newest backup that was there before pgha.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_foreign_backup: Option<String>,
     /// The first missing segment of each gap that a backup has followed.
     pub(crate) closed_gaps: BTreeSet<String>,
 }

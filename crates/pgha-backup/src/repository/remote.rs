@@ -145,7 +145,7 @@ async fn start_remote_command(
     let joined = node
         .joined()
         .ok_or("this member has not joined a cluster yet")?;
-    if node.access.is_open() {
+    if !node.access.requires_secret() {
         return Err(
             "running pgBackRest on another member requires a cluster secret: see docs/security.md"
                 .to_owned(),

@@ -1,10 +1,14 @@
 //! Decides which cluster settings go into the repository, and which a restored cluster gets.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use pgha_core::Settings;
-use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SLOT_PREFIX};
+use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, NEW_CLUSTER_DEFAULTS, SLOT_PREFIX};
+use pgha_data::FileError;
+use pgha_data::config::INCLUDE_FILE;
 use pgha_data::config::hba_line::HbaLine;
+use pgha_data::existing::{published_settings, restored_settings, store_restored_settings};
 use serde::{Deserialize, Serialize};
 
 /// Cluster settings by key, as they would be typed.
@@ -71,17 +75,10 @@ fn rejecting(rule: &str) -> String {
 impl StoredSettings {
     /// The settings without their secrets.
     pub(crate) fn of(settings: &Settings) -> Self {
-        let (mut stored, defaults) = (
-            Self {
-                values: settings.values(),
-                ..Self::default()
-            },
-            Settings::default().values(),
-        );
-        // A new cluster requires a secret if its own members have one.
-        stored
-            .values
-            .retain(|key, value| defaults.get(key) != Some(value) && key != "require_secret");
+        let mut stored = Self {
+            values: settings.chosen(),
+            ..Self::default()
+        };
         stored.leave_out("it may contain a secret", |key, value| {
             parameter(key).is_some_and(|name| may_be_secret(name, value))
         });
@@ -131,15 +128,38 @@ impl StoredSettings {
                 key.starts_with(SLOT_PREFIX) || key == "rehearse" || begins(key, "cron.launch")
             });
         }
-        if let Some(mode) = self
+        if self
             .values
-            .get_mut("sync.mode")
-            .filter(|mode| *mode == "strict")
+            .get("sync.mode")
+            .is_some_and(|mode| mode == "strict")
         {
-            "sync".clone_into(mode);
-            self.notes.insert("sync.mode".to_owned(), "was strict, which would block a single member: set it again when a replica is streaming".to_owned());
+            let note = "is sync until enough standbys are streaming";
+            self.notes.insert("sync.mode".to_owned(), note.to_owned());
         }
         self
+    }
+
+    /// The settings that the former cluster has left in its data. Its parameters are there anyway.
+    pub(crate) fn of_data(data_dir: &Path) -> Option<Self> {
+        let values = match data_dir.join(INCLUDE_FILE).exists() {
+            true => serde_json::from_str(&published_settings(data_dir)?).ok()?,
+            // The data was reset before.
+            false => Some(restored_settings(data_dir).ok()?).filter(|it| !it.is_empty())?,
+        };
+        Some(Self {
+            values,
+            ..Self::default()
+        })
+    }
+
+    /// Stores the settings for the cluster that is formed from this data. It would otherwise have the
+    /// defaults of a new cluster where the former one had those of an old one.
+    pub(crate) fn store(&self, data_dir: &Path) -> Result<(), FileError> {
+        let mut values = Settings::default().values();
+        let differs = |key: &str| NEW_CLUSTER_DEFAULTS.iter().any(|(new, _)| *new == key);
+        values.retain(|key, _| differs(key) && key != "proxy.client_addresses");
+        values.extend(self.values.clone());
+        store_restored_settings(data_dir, &values)
     }
 
     /// Leaves out every setting of a parameter.
@@ -204,7 +224,10 @@ mod tests {
             ("postgres.parameters.ssl_key_file", "/etc/key"),
         ]);
         let same = stored.clone().for_restore(false, |_| true);
-        assert_eq!((same.values.len(), &*same.values["sync.mode"]), (5, "sync"));
+        assert_eq!(
+            (same.values.len(), &*same.values["sync.mode"]),
+            (5, "strict")
+        );
         let copy = stored.for_restore(true, |_| false);
         assert_eq!(Vec::from_iter(copy.values.keys()), ["sync.mode"]);
         assert_eq!(copy.notes.len(), 5);

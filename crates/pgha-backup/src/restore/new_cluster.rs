@@ -13,7 +13,7 @@ use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::TimelineId;
 use pgha_core::text::single_line;
 use pgha_data::Installation;
-use pgha_data::existing::{UNFINISHED_RESTORE, detach_from_cluster, store_restored_settings};
+use pgha_data::existing::{UNFINISHED_RESTORE, detach_from_cluster};
 use pgha_data::files::{remove_durably, write_atomically};
 use pgha_data::timeline::block_timelines;
 use pgha_node::postgres::find_binaries;
@@ -140,12 +140,6 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         beside: None,
         more_wal: args.wal.as_deref().map(std::path::absolute).transpose()?,
     };
-    let mut settings = stored.settings.clone().for_restore(is_copy, |file| {
-        !file.starts_with('/') || Path::new(file).exists()
-    });
-    if own_libraries.is_some() {
-        settings.override_parameter(LIBRARIES);
-    }
     write_atomically(&unfinished, b"")?;
     if let Err(why) = recover(&recovery, &args.to, start, is_copy).await {
         if is_empty(&recovery.data_dir)? {
@@ -162,10 +156,16 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     {
         overrides.push(("cron.launch_active_jobs", "off"));
     }
+    let mut settings = stored.settings_for(&recovery.data_dir, is_copy);
     detach_from_cluster(&recovery.data_dir, &overrides)?;
-    store_restored_settings(&recovery.data_dir, &settings.values)?;
+    if let Some(settings) = &mut settings {
+        if own_libraries.is_some() {
+            settings.override_parameter(LIBRARIES);
+        }
+        settings.store(&recovery.data_dir)?;
+    }
     remove_durably(&unfinished)?;
-    print!("{}", describe(&stored, &settings));
+    print!("{}", describe(&stored, settings.as_ref()));
     println!(
         "Restored the data to {}. Start the sidecar on this host first. Then start the other \
          members with empty data directories; they will clone this one.",
@@ -232,12 +232,12 @@ async fn recover(
 }
 
 /// Lists what the new cluster inherits, and what is left to the operator.
-pub(super) fn describe(stored: &ClusterFile, settings: &StoredSettings) -> String {
-    if *stored == ClusterFile::default() {
+pub(super) fn describe(stored: &ClusterFile, settings: Option<&StoredSettings>) -> String {
+    let Some(settings) = settings else {
         return "No cluster settings were found: apply yours, including the authentication rules, \
                 before clients connect.\n"
             .to_owned();
-    }
+    };
     let values = settings
         .values
         .iter()

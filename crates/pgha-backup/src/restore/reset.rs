@@ -2,14 +2,15 @@
 //! forms. It recovers a cluster whose data is intact, but whose Raft stores are lost or reject it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::text::single_line;
-use pgha_data::existing::{detach_from_cluster, read_conf, store_restored_settings};
+use pgha_data::existing::{detach_from_cluster, read_conf};
 use pgha_data::files::{names_in, remove_durably, sync_directory};
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{Marker, clear_rewound, write_atomically};
@@ -68,15 +69,15 @@ async fn reset(args: &ResetArgs) -> anyhow::Result<()> {
         let stored = stored_settings(&config).await.map_err(anyhow::Error::msg).context(
             "could not read the cluster's settings from the backup repository (unset backup.repository to do without them)",
         )?;
+        let settings = stored.settings_for(data_dir, false);
         detach(&config)?;
-        let settings = stored.settings.clone().for_restore(false, |file| {
-            !file.starts_with('/') || Path::new(file).exists()
-        });
-        store_restored_settings(data_dir, &settings.values)?;
+        if let Some(settings) = &settings {
+            settings.store(data_dir)?;
+        }
         if args.promote {
             promote(&config, major)?;
         }
-        print!("{}", describe(&stored, &settings));
+        print!("{}", describe(&stored, settings.as_ref()));
     }
     let kept = move_state_aside(&config)?;
     println!(
@@ -165,7 +166,8 @@ fn move_state_aside(config: &Config) -> anyhow::Result<PathBuf> {
     let home = &config.data_dir;
     let mut free = (1_u32..).map(|number| home.join(format!("before-reset-{number}")));
     let kept = free.find(|it| !it.exists()).context("no free name")?;
-    fs::create_dir(&kept).with_context(|| kept.display().to_string())?;
+    let made = fs::DirBuilder::new().mode(0o700).create(&kept);
+    made.with_context(|| kept.display().to_string())?;
     let is_state = |name: &str| {
         ["raft", "formation.json", "members.json"].contains(&name)
             || name.starts_with("raft.quarantined-")

@@ -17,7 +17,7 @@ use crate::conf::conf;
 use crate::repository::archive::Archive;
 use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::repository::ownership::{update_record, wait_until_archiving};
-use crate::repository::windows;
+use crate::repository::{foreign_backups, windows};
 use crate::requests::run_on;
 use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now};
 
@@ -236,7 +236,11 @@ async fn expire(node: &Node, backups: &Backups) -> Result<(), String> {
         credentials: backups.state().credentials.clone(),
         ..conf(&node.config, &backups.config)
     };
-    if is_worse || owner.is_some_and(|it| it.keeps_other_history) || !conf.expires() {
+    let is_suspended = owner.is_none_or(|it| {
+        let last = it.last_foreign_backup.as_deref();
+        it.keeps_other_history || foreign_backups::suspend_expiry(backups, last, &stanza.backups)
+    });
+    if is_worse || is_suspended || !conf.expires() {
         return Ok(());
     }
     Ok(backups
@@ -263,7 +267,7 @@ fn hosts_repository(backups: &Backups, name: &MemberName) -> bool {
 /// other.
 pub(crate) fn eligible_replica(node: &Node) -> Option<MemberName> {
     let joined = node.joined()?;
-    if node.access.is_open() {
+    if !node.access.requires_secret() {
         return None;
     }
     let reports = joined.latest_reports();

@@ -184,7 +184,7 @@ fn a_repeated_flag_and_a_variable_give_several_settings() {
 
 #[test]
 fn relative_paths_of_the_pooler_are_resolved() {
-    let file = "pooler: {listen: '0.0.0.0:6432', parameters: {client_tls_key_file: a.key, client_tls_sslmode: allow}}";
+    let file = "pooler: {listen: '0.0.0.0:6432', mode: session, parameters: {client_tls_key_file: a.key, client_tls_sslmode: allow}}";
     let config = load(PEERS, &[], file).expect("accepted");
     let parameters = config.pooler.expect("enabled").parameters;
     let key = std::env::current_dir().expect("exists").join("a.key");
@@ -266,7 +266,9 @@ fn local_commits_imply_asynchronous_replication() {
         ),
     ] {
         let config = flags(&format!("{PEERS} {given}")).expect(given);
-        assert_eq!(config.sync_mode.map(SyncMode::as_str), expected, "{given}");
+        let is_given = config.initial_keys.contains("sync.mode");
+        let mode = is_given.then(|| config.initial.sync_mode.as_str());
+        assert_eq!(mode, expected, "{given}");
         assert!(!config.is_patroni);
     }
 }

@@ -27,7 +27,7 @@ fn refuses_with_key_value_and_what_is_accepted() {
         --initial leese_ms=1500       => initial | leese_ms | did you mean lease_ms?
         --initial lease_ms            => initial | "lease_ms" | KEY=VALUE
         --initial postgres.parameters.shared_preload_libraries=x => initial | shared_preload_libraries=x | each member's configuration
-        --initial postgres.parameters.archive_command=cp => initial | archive_command=cp | each member's configuration
+        --initial postgres.parameters.archive_command=cp => initial | archive_command=<redacted> | each member's configuration
         --initial postgres.parameters.Max_Wal_Senders=2 => initial | Max_Wal_Senders=2 | at least 10
         --initial postgres.parameters.max_connections=5 => initial | max_connections=5 | more than the 5
         --initial postgres.parameters.reserved_connections=100 => reserved_connections=100 | max_connections = "100" | more than the 105

@@ -1,6 +1,6 @@
 //! Which commands the members of a cluster understand at each feature level.
 
-use super::{Command, Create, Primary, Revoke};
+use super::{Command, Create, Primary, Revoke, SyncStep};
 use crate::journal::Cause;
 use crate::operation::{Change, Operation, Update};
 use crate::settings::SettingError;
@@ -41,6 +41,7 @@ impl Command {
                     has_all_wal: true, ..
                 },
             ) => Level::V0_4,
+            Self::Synchronize(change) if change.step == SyncStep::Overridden => Level::V0_7,
             Self::RaiseLevel { .. }
             | Self::ChangeSettings(_)
             | Self::LostCommits { .. }

@@ -208,6 +208,9 @@ pub enum SyncStep {
     Done,
     /// Commits wait for no standby, and a failover may lose some.
     Off,
+    /// The primary has run with a list that is not pgha's, so commits may be on no standby until
+    /// the next [`Self::Done`].
+    Overridden,
 }
 
 /// See [`Command::Create`].

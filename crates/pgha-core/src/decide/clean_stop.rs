@@ -10,7 +10,8 @@ use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{ClusterState, Epoch, MemberName, Phase, Reason};
 
-/// Time for the other hosts to boot. After that, the member starts as a standby to serve reads.
+/// Time for the other hosts to boot. After that, the member starts as a standby if it may serve reads
+/// of any age.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Local {
@@ -58,7 +59,7 @@ pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> b
     };
     let is_in_time = input.now < input.since.phase + QUORUM_TIMEOUT;
     let may_be_elected = last.is_some_and(|record| match is_data_of(input, record) {
-        true => input.raft.quorum || is_in_time,
+        true => input.raft.quorum || is_in_time || !state.settings.read_max_age().is_zero(),
         false => state.epoch <= epoch && is_replaying_log(record.epoch) && is_in_time,
     });
     let can_lead = local.free_space != FreeSpace::Exhausted && !local.integrity.forbids_writes();

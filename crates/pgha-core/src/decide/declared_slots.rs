@@ -54,14 +54,12 @@ impl UserSlot {
 
 /// Creates missing slots on the primary, and recreates those of an earlier declaration. A lost
 /// physical slot is recreated too, because its reader notices the gap. A logical consumer would
-/// not, so its lost slot is kept and gives it an error.
+/// not, so its slot stays invalid or missing, which gives it an error (P25).
 pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decision) {
     let (mut keep, mut drop) = (BTreeMap::new(), Vec::new());
-    let unannounced = unannounced_losses(input);
-    let declared = input.state.settings.declared_slots();
-    for (name, declared) in declared.filter(|(name, _)| !unannounced.contains(name)) {
+    for (name, declared) in input.state.settings.declared_slots() {
         if let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) {
-            // Once it is gone, its loss is announced, as if there had been no copy.
+            // Once it is gone, its loss is reported, as if there had been no copy.
             if slot.lost_in_recovery {
                 drop.push(name.clone());
                 continue;
@@ -74,6 +72,8 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
                 continue;
             }
             drop.push(name.clone());
+        } else if is_lost(input.state, probe, name) {
+            continue;
         }
         keep.insert(name.clone(), None);
     }
@@ -82,48 +82,66 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
     }
 }
 
-/// The logical slots that this primary began without, and of which the cluster does not know that
-/// yet. If it created one and crashed, the consumer would miss changes without any event.
+/// Whether a consumer may have read this logical slot under its current declaration.
+fn has_existed(state: &ClusterState, name: &str) -> bool {
+    state.slots_made.contains_key(name) || state.slots_missing.contains_key(name)
+}
+
+fn is_lost(state: &ClusterState, probe: &Probe, name: &str) -> bool {
+    let declared = state.settings.slots.get(name).and_then(Option::as_ref);
+    declared.is_some_and(|it| !it.is_physical())
+        && has_existed(state, name)
+        && probe.user_slots.iter().all(|slot| slot.name != name)
+}
+
+/// The lost slots of which the cluster does not know in this epoch.
 pub(super) fn unannounced_losses(input: &Input<'_>) -> Vec<String> {
     let state = input.state;
     let Some(probe) = primary_probe(input).filter(|_| state.level >= Level::V0_5) else {
         return Vec::new();
     };
     let is_unannounced = |name: &&String| {
-        state.slots_made.contains_key(*name)
-            && !input.local.slots_made.contains_key(*name)
-            && state.slots_missing.get(*name) != Some(&state.epoch)
-            && probe.user_slots.iter().all(|slot| slot.name != **name)
+        is_lost(state, probe, name) && state.slots_missing.get(*name) != Some(&state.epoch)
     };
-    let logical = state
-        .settings
-        .declared_slots()
-        .filter(|(_, slot)| !slot.is_physical());
-    logical
-        .map(|(name, _)| name)
-        .filter(is_unannounced)
-        .cloned()
-        .collect()
+    let names = state.slots_made.keys();
+    names.filter(is_unannounced).cloned().collect()
 }
 
-/// The logical slots that this primary has created, or an earlier one that failed to report it.
+/// The declared logical slots on this primary of which the cluster does not know, whoever created
+/// them.
 pub(super) fn created(input: &Input<'_>) -> Vec<SlotMade> {
-    let (state, own) = (input.state, &input.local.slots_made);
+    let state = input.state;
+    let is_new = |slot: &&UserSlot| {
+        let declared = state
+            .settings
+            .slots
+            .get(&slot.name)
+            .and_then(Option::as_ref);
+        let is_known = state.slots_made.contains_key(&slot.name)
+            && !state.slots_missing.contains_key(&slot.name);
+        let is_complete = slot.logical && !slot.is_being_created && !slot.lost_in_recovery;
+        is_complete && !is_known && declared.is_some_and(|it| slot.matches(it))
+    };
+    let describe = |slot: &UserSlot| {
+        let own = input.local.slots_made.get(&slot.name).map(|it| it.from);
+        SlotMade {
+            slot: slot.name.clone(),
+            node: input.me.name.clone(),
+            from: own.max(slot.restart_lsn).unwrap_or_default(),
+        }
+    };
     let slots = primary_probe(input)
         .into_iter()
-        .flat_map(|probe| &probe.user_slots);
-    let unreported = slots.filter(|slot| {
-        let missed_in = state.slots_missing.get(&slot.name);
-        missed_in.is_some_and(|epoch| *epoch < state.epoch)
-            && slot.logical
-            && !own.contains_key(&slot.name)
-    });
-    let unreported = unreported.map(|slot| SlotMade {
-        slot: slot.name.clone(),
-        node: input.me.name.clone(),
-        from: slot.restart_lsn.unwrap_or_default(),
-    });
-    own.values().cloned().chain(unreported).collect()
+        .flat_map(|it| &it.user_slots);
+    slots.filter(is_new).map(describe).collect()
+}
+
+/// How to get a new slot in place of a lost one.
+fn redeclare_hint(name: &str, declared: &DeclaredSlot) -> String {
+    format!(
+        "stop the consumer, run `pgha-ctl settings set --unset {SLOT_PREFIX}{name}` and `pgha-ctl \
+         settings set {SLOT_PREFIX}{name}={declared}`, and resynchronize the consumer's tables"
+    )
 }
 
 /// Describes why the primary's slots do not match their declarations. `refused` is the last error
@@ -143,7 +161,12 @@ pub fn slot_finding(
         let undropped = refused.filter(|error| error.slot.is_none());
         let refused = refused.filter(|error| error.slot.as_ref() == Some(name));
         let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) else {
-            if let Some(SlotError { text: why, .. }) = refused {
+            if is_lost(state, probe, name) {
+                let text = format!(
+                    "logical slot {name} is lost, with the changes that its consumer had not read"
+                );
+                add(text, redeclare_hint(name, declared));
+            } else if let Some(SlotError { text: why, .. }) = refused {
                 let hint = match why.contains("wal_level") {
                     true => "run `pgha-ctl restart --pending`".to_owned(),
                     false => format!("fix the error, or change {SLOT_PREFIX}{name}"),
@@ -155,8 +178,8 @@ pub fn slot_finding(
         let drop = format!("`SELECT pg_drop_replication_slot('{name}')` on the primary");
         if let Some(SlotError { text: why, .. }) = undropped.filter(|_| slot.lost_in_recovery) {
             add(
-                format!("could not drop the invalidated slot {name} to re-create it: {why}"),
-                format!("fix the error, or run {drop}; then resynchronize the consumer's tables"),
+                format!("could not drop the invalidated slot {name}: {why}"),
+                format!("fix the error, or run {drop}"),
             );
         } else if !slot.matches(declared) {
             let is = slot.declaration();
@@ -185,9 +208,7 @@ pub fn slot_finding(
             );
             add(
                 text,
-                format!(
-                    "run {drop} (pgha will re-create the slot), then resynchronize the consumer's tables"
-                ),
+                format!("run {drop}; then {}", redeclare_hint(name, declared)),
             );
         }
     }
@@ -203,8 +224,8 @@ pub fn slot_finding(
     });
     if let (Some((slot, _)), Some(name)) = (logical.next(), disabled) {
         let text = format!(
-            "{name} is off, so no replica has a copy of slot {slot}: its consumer will miss \
-             changes after a failover or switchover"
+            "{name} is off, so no replica has a copy of slot {slot}: a failover or \
+             switchover loses it"
         );
         add(
             text,
@@ -258,6 +279,7 @@ pub(super) fn needed(input: &Input<'_>) -> BTreeSet<String> {
             .iter()
             .filter(|slot| !slot.lost_in_recovery);
         !declared.is_physical()
+            && !has_existed(input.state, name)
             && input.local.slot_error.is_none()
             && there.all(|slot| slot.name != **name)
     };
@@ -415,7 +437,12 @@ fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: 
                         && needed.bytes_behind(probe.replayed) <= SLOT_LAG_MAX
                 })
         }
-        Some(Some(DeclaredSlot::Logical { .. })) => !copies,
+        // A copy of a lost slot would retain WAL and catalog rows for ever.
+        Some(Some(DeclaredSlot::Logical { .. })) => {
+            !copies
+                || input.state.slots_missing.contains_key(&slot.name)
+                    && !primary.logical.contains_key(&slot.name)
+        }
         Some(None) => true,
         None => slot.failover,
     };

@@ -102,6 +102,7 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
         routed_ms: routed_ms(input).filter(|_| is_open),
         stall: commits::stall(input),
         opted_out: local.opted_out.clone(),
+        is_overridden: local.is_overridden,
     })
 }
 

@@ -51,4 +51,8 @@ pub struct Standbys {
     /// The roles and databases whose default `synchronous_commit` waits for no standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub opted_out: Option<String>,
+    /// PostgreSQL has run with a `synchronous_standby_names` that is not pgha's, and the standbys
+    /// may still lack commits from that time.
+    #[serde(skip_serializing_if = "crate::member::is_false")]
+    pub is_overridden: bool,
 }

@@ -8,6 +8,10 @@ pub const HBA_PREFIX: &str = "postgres.hba.";
 /// Prefix of the keys that are lines for `pg_ident.conf`.
 pub const IDENT_PREFIX: &str = "postgres.ident.";
 
+/// Ends the key of a line that a standby cluster has from its source. It sorts before any other way
+/// to continue a name, so the lines keep their order.
+pub(super) const SOURCE_SUFFIX: &str = "--source";
+
 const NAME_CHARS_MAX: usize = 63;
 const LINE_BYTES_MAX: usize = 2000;
 const LINES_MAX: usize = 500;
@@ -23,8 +27,10 @@ impl Settings {
         let name = key.strip_prefix(HBA_PREFIX);
         let name = name.or_else(|| key.strip_prefix(IDENT_PREFIX));
         let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-        let is_name =
-            |name: &str| (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(good);
+        let is_name = |name: &str| {
+            (1..=NAME_CHARS_MAX).contains(&name.trim_end_matches(SOURCE_SUFFIX).len())
+                && name.chars().all(good)
+        };
         if !name.is_some_and(is_name) {
             return Err(format!(
                 "the line's name must be 1 to {NAME_CHARS_MAX} characters: letters, digits, _ or -"

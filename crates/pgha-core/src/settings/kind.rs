@@ -133,6 +133,25 @@ impl Kind for ShortSpan {
     }
 }
 
+/// A [`ShortSpan`] whose default, given here, is not stored.
+pub(super) struct ShortSpanOr(pub(super) u64);
+
+impl Kind for ShortSpanOr {
+    type Value = Option<u64>;
+
+    fn accepted(&self) -> String {
+        ShortSpan.accepted()
+    }
+
+    fn read(&self, text: &str) -> Result<Option<u64>, String> {
+        Ok(Some(ShortSpan.read(text)?).filter(|ms| *ms != self.0))
+    }
+
+    fn show(&self, ms: Option<u64>) -> String {
+        show_span(ms.unwrap_or(self.0))
+    }
+}
+
 /// The text that `parse_setting` takes for it.
 fn show_span(ms: u64) -> String {
     let units = [

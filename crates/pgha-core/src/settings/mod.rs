@@ -5,6 +5,8 @@ mod hba_lines;
 mod keys;
 mod kind;
 mod parameters;
+mod portable;
+pub mod redact;
 pub(crate) mod released;
 mod scoped;
 mod slots;
@@ -268,7 +270,8 @@ impl Settings {
 }
 
 /// The values that a new cluster gets, where the default of [`Settings`] is that of older clusters.
-pub const NEW_CLUSTER_DEFAULTS: [(&str, &str); 5] = [
+pub const NEW_CLUSTER_DEFAULTS: [(&str, &str); 6] = [
+    ("implicit_reject", "true"),
     ("proxy.client_addresses", "true"),
     ("read.prefer_site", "true"),
     ("sizes", "host"),

@@ -2,13 +2,13 @@
 //! what is accepted, the texts about them and the reference in `docs/reference/settings.md` all
 //! come from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::kind::{
-    Kind, LeaseTime, LongSpan, Milliseconds, Number, NumberOrNone, ShortSpan, Size, SizeOrNone,
-    Switch, Word,
+    Kind, LeaseTime, LongSpan, Milliseconds, Number, NumberOrNone, ShortSpan, ShortSpanOr, Size,
+    SizeOrNone, Switch, Word,
 };
 use super::{
     DeclaredSlot, DrillInterval, HolderKind, OnDivergence, OnPrimaryCrash, Preferred, ReadMode,
@@ -73,6 +73,8 @@ impl Key {
     pub(super) fn non_default_level(&self, settings: &Settings) -> Level {
         match self.name {
             "sync.site" if settings.sync_site != SyncSite::Other => Level::V0_5,
+            // Earlier releases do not store this value, which was their default.
+            "read.max_age" if settings.read_max_age().is_zero() => Level::V0_7,
             // Release 0.1.0 has the key, and shows it, but accepts nothing but `async`.
             "sync.mode" => Level::V0_2,
             _ => self.level,
@@ -86,6 +88,16 @@ impl Key {
             .chain([(self.accepted)()])
             .collect::<Vec<_>>()
             .join(", ")
+    }
+}
+
+/// The default of `read.max_age`.
+const READ_MAX_AGE_MS: u64 = 30_000;
+
+impl Settings {
+    /// The age of the oldest data that a new reader may get. Zero means any.
+    pub fn read_max_age(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.read_max_age_ms.unwrap_or(READ_MAX_AGE_MS))
     }
 }
 
@@ -185,7 +197,7 @@ settings! {
     #[serde(skip_serializing_if = "is_false")]
     require_secret: bool = false,
         "require_secret", Switch, Level::V0_2,
-        "Whether members and `pgha-ctl` must authenticate; initially true if the cluster was created with a secret";
+        "Whether members and `pgha-ctl` must authenticate; becomes true once every member has started with a secret";
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
         "proxy.client_addresses", Switch, Level::V0_3,
@@ -193,18 +205,26 @@ settings! {
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
         "sync.mode", Word(SyncMode::WORDS), Level::V0_1,
-        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). A cluster that was formed before 0.5, from existing data or from a Patroni file defaults to `async`";
+        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). A cluster that was formed before 0.5 or from a Patroni file defaults to `async`";
     /// Whether this cluster's default for `sync.mode` is `sync`. Fixed at formation, and needs
     /// [`Level::V0_5`].
     #[serde(skip_serializing_if = "is_false")]
     sync_by_default: bool = false;
+    /// The cluster was restored from one in `strict` mode, to which it returns once it has the
+    /// standbys. Needs [`Level::V0_7`].
+    #[serde(skip_serializing_if = "is_false")]
+    returns_to_strict: bool = false;
+    /// Only in the first command of a restored cluster: its logical slots, which no backup has.
+    /// Needs [`Level::V0_7`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    lost_slots: BTreeSet<String> = BTreeSet::new();
     #[serde(skip_serializing_if = "is_default")]
     read_mode: ReadMode = ReadMode::Any,
         "read.mode", Word(ReadMode::WORDS), Level::V0_2,
         "Members that serve the read-only port: `any` (any replica), `sync` (standbys that must confirm every commit) or `primary`";
-    #[serde(skip_serializing_if = "is_zero")]
-    read_max_age_ms: u64 = 0,
-        "read.max_age", ShortSpan, Level::V0_2,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_max_age_ms: Option<u64> = None,
+        "read.max_age", ShortSpanOr(READ_MAX_AGE_MS), Level::V0_2,
         "Maximum lag, as a duration, at which a replica still serves reads; 0 for no limit";
     #[serde(skip_serializing_if = "is_false")]
     read_prefer_site: bool = false,
@@ -278,4 +298,8 @@ settings! {
     on_divergence: OnDivergence = OnDivergence::Auto,
         "on_divergence", Word(OnDivergence::WORDS), Level::V0_5,
         "What a member does with commits that the primary lacks: `rewind` (save their WAL and rejoin), `wait` (keep its data for an operator) or `auto` (`wait` in a standby cluster, otherwise `rewind`)";
+    #[serde(skip_serializing_if = "is_false")]
+    implicit_reject: bool = false,
+        "implicit_reject", Switch, Level::V0_7,
+        "Whether a role that an allowing `pg_hba.conf` rule names is rejected if no rule matches. False in clusters formed before 0.7";
 }

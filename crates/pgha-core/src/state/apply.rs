@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
 use crate::command::{Command, Create};
-use crate::settings::{Preferred, released};
+use crate::settings::{Preferred, SettingsChange, released};
 use crate::{Epoch, Level, Member, MemberName, RaftId, Settings};
 
 impl ClusterState {
@@ -35,11 +35,7 @@ impl ClusterState {
                 level,
                 members,
             } => self.raise_level(*expected, *level, members),
-            Command::ChangeSettings(change) => {
-                self.expect_version(change.expected_version)?;
-                self.settings.apply_change(change);
-                Ok(())
-            }
+            Command::ChangeSettings(change) => self.change_settings(change),
             Command::SetSettings {
                 expected_version,
                 set,
@@ -95,6 +91,21 @@ impl ClusterState {
         }
     }
 
+    pub(super) fn change_settings(&mut self, change: &SettingsChange) -> Applied {
+        self.expect_version(change.expected_version)?;
+        if self.level >= Level::V0_7 {
+            // A new declaration asks for a new slot, even if the former one was lost.
+            for (name, declared) in change.settings.declared_slots() {
+                if self.settings.slots.get(name).and_then(Option::as_ref) != Some(declared) {
+                    self.slots_made.remove(name);
+                    self.slots_missing.remove(name);
+                }
+            }
+        }
+        self.settings.apply_change(change);
+        Ok(())
+    }
+
     fn create(&mut self, index: u64, create: &Create) -> Applied {
         if self.is_created() {
             return Err(Refusal::Exists);
@@ -104,6 +115,8 @@ impl ClusterState {
         self.generation = create.generation;
         self.members.clone_from(&create.members);
         self.settings = create.settings.clone();
+        let lost = std::mem::take(&mut self.settings.lost_slots).into_iter();
+        self.slots_missing = lost.map(|name| (name, self.epoch)).collect();
         self.replication_secret = create.replication_secret.clone();
         // Formation has checked that every member's binary supports this level.
         self.level = self.level.max(create.level());

@@ -109,8 +109,7 @@ pub struct ClusterState {
     /// Where the logical slots of the users begin, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots_made: BTreeMap<String, SlotMade>,
-    /// The logical slots that the primary of an epoch was about to create again. If it fails before
-    /// that is in the events, the next primary reports it.
+    /// The logical slots that are lost, with the last epoch whose primary lacked them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots_missing: BTreeMap<String, Epoch>,
     /// The fingerprint of the new secret in the current or last rotation.

@@ -145,11 +145,7 @@ impl ClusterState {
                 self.slots_made.insert(made.slot.clone(), made.clone());
                 Ok(())
             }
-            Change::Settings(change) => {
-                self.expect_version(change.expected_version)?;
-                self.settings.apply_change(change);
-                Ok(())
-            }
+            Change::Settings(change) => self.change_settings(change),
             Change::RotateSecret { to } => {
                 self.next_secret = Some(to.clone());
                 Ok(())
@@ -166,7 +162,16 @@ impl ClusterState {
                 Ok(())
             }
             Change::DemoteCluster(source) => self.demote(index, source, &operation.by),
-            Change::PromoteCluster => self.promote(index, operation),
+            Change::PromoteCluster => {
+                self.promote(index, operation)?;
+                // The consumers' positions stayed with the source.
+                let slots = self.settings.declared_slots();
+                let lost =
+                    slots.filter(|(_, slot)| self.level >= Level::V0_7 && !slot.is_physical());
+                let lost: Vec<_> = lost.map(|(name, _)| (name.clone(), self.epoch)).collect();
+                self.slots_missing.extend(lost);
+                Ok(())
+            }
             Change::Upgrade(step) => self.upgrade_step(index, operation, step),
             Change::WalDiscarded(wal) => {
                 if !self.discarded.contains(wal) {

@@ -122,6 +122,11 @@ impl ClusterState {
                     since: change.at.clone(),
                 },
             }),
+            SyncStep::Overridden => self.synchronous.as_ref().map(|synchronous| Synchronous {
+                index,
+                in_force: synchronous.in_force.overridden(),
+                ..synchronous.clone()
+            }),
             SyncStep::Done => self.synchronous.as_ref().map(|synchronous| {
                 let in_force = synchronous.in_force.done();
                 let waits = in_force.newest().count() > 0;

@@ -89,6 +89,12 @@ impl<N: Ord + Clone> InForce<N> {
         }
     }
 
+    /// The sets after the primary has run with an unknown one, which may have waited for no standby.
+    pub fn overridden(&self) -> Self {
+        let unknown = self.replace_step(SyncSet::empty());
+        unknown.replace_step(self.newest.clone())
+    }
+
     /// Whether a step is under way.
     pub const fn is_changing(&self) -> bool {
         !self.before.is_empty()

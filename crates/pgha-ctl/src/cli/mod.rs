@@ -224,7 +224,7 @@ pub(crate) enum Command {
     Restore(RestoreArgs),
     /// Create a support bundle for a bug report.
     ///
-    /// Writes a single archive, with secrets masked.
+    /// Writes a single archive, with secrets redacted.
     Bundle(BundleArgs),
     /// Test email, chat, pager, webhook and script notifications.
     Notify {

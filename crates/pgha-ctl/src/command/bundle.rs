@@ -100,7 +100,7 @@ fn contents(collected: &collect::Collected, at: Timestamp) -> String {
 
 fn text(written: &BundleSummary) -> String {
     let mut text = format!(
-        "{}: {} files, with passwords and keys masked; review it before sharing\n",
+        "{}: {} files, with secrets redacted; review it before sharing\n",
         written.file.display(),
         written.files.len()
     );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::Reason;
+use pgha_core::{Level, Reason};
 use pgha_proto::json::outcome::Change;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -124,6 +124,13 @@ async fn stop_or_start(
         return print(session, submitted_only(session));
     }
     if let Some(done) = follow_recorded(session, limit).await? {
+        if matches!(change(v1::Names::default()), Wanted::Stop(_)) {
+            session.effects.add(&done.text);
+            let operation = session.effects.operation();
+            let archived = await_last_wal(session, |name| *all || names.contains(name)).await;
+            session.effects.set_operation(operation);
+            archived?;
+        }
         return print(session, done);
     }
     session.effects.add(&text);
@@ -148,6 +155,33 @@ async fn stop_or_start(
         }),
         None => print_done(session, text),
     }
+}
+
+/// Waits until the stopped members have archived the WAL that they wrote as the primary.
+async fn await_last_wal(session: &Session, is_stopped: impl Fn(&String) -> bool) -> Result {
+    let contact = session.contact().await?;
+    if contact.status.feature_level < Some(Level::V0_7.0) {
+        return Ok(());
+    }
+    for name in data_names(&contact).into_iter().filter(is_stopped) {
+        let request = v1::MaintainRequest {
+            name,
+            what: What::ArchiveWal.into(),
+            ..v1::MaintainRequest::default()
+        };
+        let (mut client, within) = (
+            session.operate_client().await?,
+            session.timeout_or(MEMBER_TIMEOUT),
+        );
+        follow_operation(
+            session,
+            &WAIT_FOR_COMPLETION,
+            within,
+            client.maintain(request),
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 /// Excludes the member from reads and elections.

@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 
+use pgha_core::Reason;
 use pgha_proto::json::outcome::{MemberVersion, Rollout};
 use pgha_proto::json::status::Status;
 use semver::Version;
@@ -88,7 +89,8 @@ fn obstacles(status: &Status) -> Vec<String> {
     if !status.quorum {
         obstacles.push("there is no quorum".to_owned());
     }
-    if status.primary.is_none() {
+    let is_standby_cluster = status.reason.as_deref() == Some(Reason::StandbyCluster.code());
+    if status.primary.is_none() && !is_standby_cluster {
         obstacles.push("there is no primary".to_owned());
     }
     for member in &status.members {

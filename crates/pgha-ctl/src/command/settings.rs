@@ -32,10 +32,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A new or upgraded cluster chooses these automatically, so omitting them from a file does not
 /// reset them.
-const AUTO_CHOSEN_KEYS: [&str; 5] = [
+const AUTO_CHOSEN_KEYS: [&str; 6] = [
     "failover.prefer",
     "proxy.client_addresses",
     "read.prefer_site",
+    "implicit_reject",
     "require_secret",
     "sizes",
 ];

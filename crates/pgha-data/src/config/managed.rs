@@ -19,6 +19,8 @@ use crate::files::{At as _, FileError, write_atomically};
 /// A parameter without meaning to PostgreSQL. It shows which version of the file a process has
 /// loaded.
 pub(crate) const REVISION: &str = "pgha.revision";
+/// See [`ManagedSettings::cluster_settings`].
+pub(crate) const CLUSTER_SETTINGS: &str = "pgha.settings";
 
 /// A custom parameter that lists the sizes in the file that were tuned for this host and suit no
 /// other.
@@ -85,6 +87,8 @@ pub struct ManagedSettings {
     pub parameters: UserParameters,
     /// The names of the parameters that pgha has tuned for this host.
     pub auto_tuned: Vec<String>,
+    /// [`pgha_core::Settings::published`] as JSON. It goes wherever the data goes.
+    pub cluster_settings: String,
 }
 
 /// WAL limits in bytes that replace the defaults if the disk has too little free space for those.
@@ -207,6 +211,8 @@ impl ManagedSettings {
         let bounds = self.wal_bounds.settings();
         let auto_tuned = self.auto_tuned.join(" ");
         let standby_slots = self.standby_slots();
+        // A probe compares this with the list in force. The prefix tells it from a removed line.
+        let standbys = format!("={}", self.synchronous_standby_names);
         let owned = [
             ("primary_conninfo", conninfo.as_str()),
             ("primary_slot_name", slot.unwrap_or_default()),
@@ -222,8 +228,10 @@ impl ManagedSettings {
                 "synchronous_standby_names",
                 self.synchronous_standby_names.as_str(),
             ),
+            ("pgha.standbys", standbys.as_str()),
             ("pgha.opened", opened.as_str()),
             (AUTO_TUNED, auto_tuned.as_str()),
+            (CLUSTER_SETTINGS, self.cluster_settings.as_str()),
             (REVISION, revision),
         ];
         let tls = self.tls();

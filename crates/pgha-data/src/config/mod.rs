@@ -37,14 +37,14 @@ pub use include::{
     BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE, has_ignored_hba_edits, mark_hba_unused,
     restore_include,
 };
-pub(crate) use managed::AUTO_TUNED;
+pub(crate) use managed::{AUTO_TUNED, CLUSTER_SETTINGS};
 pub use managed::{
     ManagedSettings, NO_STANDBY, ServerCertificate, SettingOwnership, Upstream, WalBounds,
     setting_ownership, standby_names,
 };
 pub use parameters::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, is_shared};
 pub use port_rules::{ClientAuth, PROBE, PortRules, has_turn};
-pub use quote::{QuoteError, quote_identifier, quote_literal, quote_setting};
+pub use quote::{QuoteError, conf_text, quote_identifier, quote_literal, quote_setting};
 pub use rejected_lines::{
     RejectedConfigError, config_errors, disable_rejected_lines, disabled_lines, fingerprint,
 };

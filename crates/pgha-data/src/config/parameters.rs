@@ -46,7 +46,11 @@ const RESERVED_CONNECTIONS: u64 = 5;
 
 /// A parameter is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot set postgres.parameters.{} = {value:?}: {why}", .name.escape_debug())]
+#[error(
+    "cannot set postgres.parameters.{} = {:?}: {why}",
+    .name.escape_debug(),
+    pgha_core::redact::value(.name, .value)
+)]
 pub struct ParameterError {
     /// The name, in lower case if it is valid.
     pub name: String,

@@ -70,6 +70,14 @@ pub(crate) fn quote_hba(name: &str) -> Result<String, QuoteError> {
     quote_identifier(name)
 }
 
+/// The lines of a configuration file that set these parameters.
+pub fn conf_text<'a>(
+    parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Result<String, QuoteError> {
+    let line = |(name, value)| Ok(format!("{name} = {}\n", quote_setting(value)?));
+    parameters.into_iter().map(line).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

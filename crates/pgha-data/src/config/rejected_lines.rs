@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = 10;
 /// configuration file.
 const ROUNDS_MAX: usize = 100;
 /// Overrides that send PostgreSQL's messages to stderr in a known format, regardless of the files.
-const LOG_SETTINGS: [&str; 6] = [
+pub(super) const LOG_SETTINGS: [&str; 6] = [
     "lc_messages=C",
     "log_destination=stderr",
     "log_error_verbosity=default",
@@ -119,20 +119,26 @@ pub fn config_errors(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>
     if output.status.success() {
         return Ok(Vec::new());
     }
-    let messages = String::from_utf8_lossy(&output.stderr);
-    let messages = messages.lines().filter_map(|line| line.split_once(":  "));
-    let reasons = messages.filter(|(level, _)| matches!(*level, "LOG" | "FATAL"));
-    let mut reasons: Vec<String> = reasons.map(|(_, text)| text.to_owned()).collect();
-    if reasons.len() > 1 {
-        // Drop the summary message for a file whose lines were reported individually.
-        reasons.retain(|text| !text.ends_with("contains errors"));
-    }
+    let reasons = error_messages(&output.stderr, &["LOG", "FATAL"]);
     if reasons.is_empty() {
         // The process was killed or never started.
         let ended = format!("{} failed ({})", postgres.display(), output.status);
         return Err(io::Error::other(ended));
     }
     Ok(reasons)
+}
+
+/// The messages of these levels in a log that was written with [`LOG_SETTINGS`].
+pub(super) fn error_messages(log: &[u8], levels: &[&str]) -> Vec<String> {
+    let messages = String::from_utf8_lossy(log);
+    let messages = messages.lines().filter_map(|line| line.split_once(":  "));
+    let reasons = messages.filter(|(level, _)| levels.contains(level));
+    let mut reasons: Vec<String> = reasons.map(|(_, text)| text.to_owned()).collect();
+    if reasons.len() > 1 {
+        // Drop the summary message for a file whose lines were reported individually.
+        reasons.retain(|text| !text.ends_with("contains errors"));
+    }
+    reasons
 }
 
 /// Adds missing final newlines. Returns true if a file changed.

@@ -1,6 +1,6 @@
 //! Translates the `pg_hba.conf` rules of an adopted server for use behind pgha's proxy.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::hba_line::HbaLine;
 use super::hba_lint::{WEAK_METHODS, lint_hba};
@@ -28,14 +28,13 @@ pub struct TranslatedRules {
 const DROPPED_PREFIX: &str = "left out: ";
 
 /// Adapts a line for matching by real client address. `ident` queries the client's host, which is
-/// impossible through the proxy, so it becomes password authentication.
-pub fn ident_to_password(line: &str) -> String {
+/// impossible through the proxy, so it admits nobody. A password instead would admit clients that
+/// the server rejected.
+pub fn reject_ident(line: &str) -> String {
     match HbaLine::parse(line) {
-        Ok(Some(rule)) if rule.address.is_some() && rule.method.is("ident") => rule.render_with(
-            rule.databases.raw,
-            &rule.address_and_mask(),
-            PASSWORD_METHOD,
-        ),
+        Ok(Some(rule)) if rule.address.is_some() && rule.method.is("ident") => {
+            rule.render_with(rule.databases.raw, &rule.address_and_mask(), "reject")
+        }
         _ => line.to_owned(),
     }
 }
@@ -44,7 +43,7 @@ pub fn ident_to_password(line: &str) -> String {
 /// addresses.
 pub fn rules_by_address(lines: &[String]) -> TranslatedRules {
     let changed = lines.iter().filter_map(|line| {
-        let now = ident_to_password(line);
+        let now = reject_ident(line);
         match lint_hba(std::slice::from_ref(&now), None) {
             Ok(()) => (now != *line).then(|| (line.clone(), now)),
             Err(error) => Some((line.clone(), format!("{DROPPED_PREFIX}{error}"))),
@@ -111,6 +110,24 @@ pub fn rules_behind_proxy(lines: &[String]) -> TranslatedRules {
     rules
 }
 
+/// Rules that reject each role which one of `lines` allows over TCP by its name or group, as
+/// PostgreSQL does if no line matches.
+pub fn implicit_rejects(lines: &[String]) -> Vec<String> {
+    let rules = lines
+        .iter()
+        .filter_map(|line| HbaLine::parse(line).ok().flatten());
+    let is_named = |rule: &HbaLine<'_>| rule.users.raw.split(',').all(|user| user != "all");
+    let allowing =
+        rules.filter(|it| it.address.is_some() && !it.method.is("reject") && is_named(it));
+    let rejects = allowing.flat_map(|rule| {
+        // Physical replication and ordinary sessions are restricted separately.
+        let kinds = rule.databases.raw.split(',');
+        let kinds = kinds.map(|name| if name == "replication" { name } else { "all" });
+        kinds.map(move |databases| format!("host {databases} {} all reject", rule.users.raw))
+    });
+    Vec::from_iter(rejects.collect::<BTreeSet<_>>())
+}
+
 impl TranslatedRules {
     /// The dropped lines, each with the reason. Without them clients may be wrongly admitted or
     /// rejected.
@@ -145,7 +162,7 @@ mod tests {
         let changed = rules_by_address(&lines.map(str::to_owned)).changed;
         let (was, now): (Vec<_>, Vec<_>) = changed.into_iter().unzip();
         assert_eq!(was, lines[3..]);
-        assert_eq!(now[0], "host all all 127.0.0.1/32 md5");
+        assert_eq!(now[0], "host all all 127.0.0.1/32 reject");
         assert!(now[1].starts_with(DROPPED_PREFIX), "{now:?}");
     }
 

@@ -2,17 +2,22 @@
 //! invalid values. A trial start reveals other problems: a certificate, memory, a library, a port,
 //! a line of `pg_hba.conf`. PostgreSQL checks all of these before it reads the data.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use pgha_core::redact;
 use tokio::process::Command;
 
 use super::conf::parse_megabytes;
 use super::memory_tuning::meminfo;
 use super::parameters::UserParameters;
+use super::quote::conf_text;
+use super::rejected_lines::{LOG_SETTINGS, error_messages};
 use super::{
     ManagedSettings, PostgresCommand, StartOptions, disable_rejected_lines, postgres_command,
 };
@@ -21,6 +26,7 @@ use crate::files::{At, FileError, blocking_io};
 use crate::private_postmaster::PrivatePostmaster;
 use crate::{Installation, Layout, ScratchDir};
 
+const STDIN: &str = "/proc/self/fd/0";
 /// The last line that PostgreSQL logs once it has begun recovery and found no WAL.
 const REACHED_RECOVERY_MESSAGE: &str = "startup process (PID ";
 /// PostgreSQL's message for an invalid pattern in `pg_ident.conf`.
@@ -108,6 +114,7 @@ pub async fn try_start(
     process
         .args(&command.args)
         .args(postmaster.args())
+        .stdin(Stdio::null())
         .env("LC_ALL", "C");
     let output = run_with_timeout(&program, &mut process, limit).await?;
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -118,7 +125,8 @@ pub async fn try_start(
     if stderr.contains(REACHED_RECOVERY_MESSAGE) && !is_without_map {
         return Ok(());
     }
-    Err(CheckError::Refused(reasons(&stderr)))
+    let why = redact::message(&reasons(&stderr), settings.parameters.iter());
+    Err(CheckError::Refused(why))
 }
 
 /// Fails if `shared_buffers` exceeds the cgroup limit. The kernel would overcommit, and kill
@@ -255,7 +263,7 @@ pub(super) async fn run_with_timeout(
         program: program.to_owned(),
         reason,
     };
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = command.kill_on_drop(true).output();
     match tokio::time::timeout(limit, output).await {
         Ok(output) => output.map_err(|error| cannot(error.to_string())),
         Err(_) => Err(cannot(format!("timed out after {limit:?}"))),
@@ -290,6 +298,7 @@ pub async fn setting_in_files(
     let program = installation.binary("postgres");
     let mut command = Command::new(&program);
     command.args(["-C", name]).arg("-D").arg(data_dir);
+    command.stdin(Stdio::null());
     let output = run_with_timeout(&program, &mut command, limit).await.ok()?;
     let value = String::from_utf8_lossy(output.stdout.trim_ascii());
     output.status.success().then(|| value.into_owned())
@@ -310,17 +319,35 @@ pub async fn check_parameters(
         .args(["-C", "data_directory"])
         .arg("-D")
         .arg(data_dir);
-    // The configuration file in use may hold the very value that is to be corrected.
-    command.args(["-c", "config_file=/dev/null"]);
-    for (name, value) in parameters.iter() {
-        command.arg("-c").arg(format!("{name}={value}"));
-    }
+    // The configuration file in use may hold the very value that is to be corrected, and every user
+    // can read a command line.
+    let file = file_in_memory(parameters).map_err(|error| CheckError::CannotRun {
+        program: program.clone(),
+        reason: error.to_string(),
+    })?;
+    command
+        .args(["-c", &format!("config_file={STDIN}")])
+        .args(LOG_SETTINGS.iter().flat_map(|setting| ["-c", setting]))
+        .stdin(file);
     let output = run_with_timeout(&program, command.env("LC_ALL", "C"), limit).await?;
     if output.status.success() {
         return Ok(());
     }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(CheckError::Refused(stderr.trim().replace('\n', "; ")))
+    let place = format!(" in file \"{STDIN}\"");
+    let errors = error_messages(&output.stderr, &["LOG", "FATAL", "DETAIL", "HINT"]);
+    let errors = errors.iter().filter_map(|it| it.split(&place).next());
+    let why = Vec::from_iter(errors).join("; ");
+    Err(CheckError::Refused(redact::message(
+        &why,
+        parameters.iter(),
+    )))
+}
+
+fn file_in_memory(parameters: &UserParameters) -> io::Result<File> {
+    let mut file = File::from(memfd_create("parameters", MFdFlags::MFD_CLOEXEC)?);
+    let text = conf_text(parameters.iter()).map_err(io::Error::other)?;
+    file.write_all(text.as_bytes())?;
+    Ok(file)
 }
 
 #[cfg(test)]

@@ -3,22 +3,25 @@
 //! These files are in the data directory, so every clone has them too.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::initial::{INITDB_RULES, UNTRANSLATED_MARKER, are_default, default_method};
 use super::{AdoptedSettings, ConfEntry, HBA_FILE, IDENT_FILE, StoredSlot};
 use super::{
-    find_config_file, ident_to_password, read_access, read_server_settings, rules_behind_proxy,
+    find_config_file, read_access, read_server_settings, reject_ident, rules_behind_proxy,
 };
 use super::{stored_slots, stored_superusers};
 use crate::config::hba::SIDECAR_ROLE;
 use crate::config::server_rules::FINAL_REJECT;
-use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER};
+use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE};
 use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 
 /// A setting that names a file, with the default file name.
 const HBA: (&str, &str) = ("hba_file", "pg_hba.conf");
 const IDENT: (&str, &str) = ("ident_file", "pg_ident.conf");
+/// The files of Patroni and stolon. The server already had automatic failover.
+const FAILOVER_FILES: [&str; 2] = ["patroni.dynamic.json", "../keeperstate"];
 /// The prefix of every file that pgha generates for PostgreSQL.
 pub(super) const GENERATED_PREFIX: &str = "# Written by pgha";
 
@@ -56,8 +59,12 @@ impl AdoptedServer {
                     (access, read_rules(data_dir, &given, IDENT)?)
                 }
             };
+        let mut settings = AdoptedSettings::classify(&given);
+        if FAILOVER_FILES.iter().any(|it| data_dir.join(it).exists()) {
+            settings.stay_asynchronous();
+        }
         Ok(Self {
-            settings: AdoptedSettings::classify(&given),
+            settings,
             access,
             ident,
             slots: stored_slots(data_dir),
@@ -77,8 +84,13 @@ impl AdoptedServer {
             fs::rename(&conf, &before).at("rename", &conf)?;
         }
         write_atomically(&conf, text.as_bytes())?;
+        self.write_rules(data_dir, by_address)
+    }
+
+    fn write_rules(&self, data_dir: &Path, by_address: bool) -> Result<(), FileError> {
+        let applied = self.access.iter().map(|line| reject_ident(line));
         let (head, access) = match by_address {
-            true => (UNTRANSLATED_MARKER, &self.access),
+            true => (UNTRANSLATED_MARKER, &applied.collect()),
             false => ("#", &rules_behind_proxy(&self.access).lines),
         };
         for (name, lines) in [(HBA_FILE, access), (IDENT_FILE, &self.ident)] {
@@ -89,19 +101,54 @@ impl AdoptedServer {
     }
 }
 
-/// Reads the file that `setting` names, skipping the generated one from pgha's command line.
+/// Keeps the rules in a base backup of a plain server, as a standby of it would.
+pub fn keep_rules_of_plain_source(data_dir: &Path, by_address: bool) -> Result<(), FileError> {
+    if [INCLUDE_FILE, HBA_FILE]
+        .iter()
+        .any(|it| data_dir.join(it).exists())
+    {
+        return Ok(());
+    }
+    let source = AdoptedServer {
+        access: read_rules(data_dir, &[], HBA)?,
+        ident: read_rules(data_dir, &[], IDENT)?,
+        ..AdoptedServer::default()
+    };
+    source.write_rules(data_dir, by_address)
+}
+
+/// The `pg_hba.conf` that an adopted server had, if it has got other rules since both `adopted_at`
+/// and the last edit of the rules in effect.
+pub fn edited_original_rules(data_dir: &Path, adopted_at: SystemTime) -> Option<PathBuf> {
+    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    let since = modified(&data_dir.join(HBA_FILE))?.max(adopted_at);
+    let file = rules_file(data_dir, &read_server_settings(data_dir).ok()?, HBA)?;
+    let is_newer = modified(&file)? > since;
+    let kept = read_adopted_access(data_dir)
+        .ok()
+        .filter(|it| is_newer && !it.is_initial)?;
+    let rules = read_access(&file).ok()?;
+    (!rules.iter().map(|line| reject_ident(line)).eq(kept.rules)).then_some(file)
+}
+
 fn read_rules(
     data_dir: &Path,
     given: &[ConfEntry],
-    (setting, usual): (&str, &str),
+    setting: (&str, &str),
 ) -> Result<Vec<String>, FileError> {
+    rules_file(data_dir, given, setting).map_or(Ok(Vec::new()), |file| read_access(&file))
+}
+
+/// The file that `setting` names, other than the generated one from pgha's command line.
+fn rules_file(
+    data_dir: &Path,
+    given: &[ConfEntry],
+    (setting, usual): (&str, &str),
+) -> Option<PathBuf> {
     let named = given.iter().rev().filter(|given| given.name == setting);
     let named = named.map(|given| data_dir.join(&given.value));
     let mut files = named.chain([data_dir.join(usual)]);
-    match files.find(|file| file.exists() && !is_generated(file)) {
-        Some(file) => read_access(&file),
-        None => Ok(Vec::new()),
-    }
+    files.find(|file| file.exists() && !is_generated(file))
 }
 
 fn is_generated(file: &Path) -> bool {
@@ -160,7 +207,7 @@ pub fn read_adopted_access(data_dir: &Path) -> Result<AdoptedAccess, FileError> 
     let is_untranslated = is_replaced || text.lines().any(|line| line == UNTRANSLATED_MARKER);
     if is_untranslated || lines.is_empty() {
         return Ok(AdoptedAccess {
-            rules: lines.iter().map(|line| ident_to_password(line)).collect(),
+            rules: lines.iter().map(|line| reject_ident(line)).collect(),
             ident,
             is_initial: initial.is_some(),
             ..AdoptedAccess::default()
@@ -177,7 +224,7 @@ pub fn read_adopted_access(data_dir: &Path) -> Result<AdoptedAccess, FileError> 
         widened: lines.iter().filter(is_widened).cloned().collect(),
         rules: match is_edited {
             true => lines.iter().map(for_all).collect(),
-            false => before.iter().map(|line| ident_to_password(line)).collect(),
+            false => before.iter().map(|line| reject_ident(line)).collect(),
         },
         translated: lines,
         is_initial: false,

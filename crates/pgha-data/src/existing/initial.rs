@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{HBA_FILE, IDENT_FILE, access_lines, ident_to_password, read_access};
+use super::{HBA_FILE, IDENT_FILE, access_lines, read_access, reject_ident};
 use crate::config::{ClientAuth, lint_hba};
 use crate::files::{At as _, FileError, read_if_present, write_atomically};
 
@@ -89,7 +89,7 @@ fn host_method(pg_hba: &str, method: ClientAuth) -> ClientAuth {
 pub fn store_initial_rules(data_dir: &Path, method: ClientAuth) -> Result<(), FileError> {
     let file = data_dir.join(PG_HBA);
     let rules = read_access(&file)?;
-    let applied: Vec<String> = rules.iter().map(|line| ident_to_password(line)).collect();
+    let applied: Vec<String> = rules.iter().map(|line| reject_ident(line)).collect();
     lint_hba(&applied, None).at("use", &file)?;
     let maps = read_access(&data_dir.join("pg_ident.conf"))?.join("\n") + "\n";
     write_atomically(&data_dir.join(IDENT_FILE), maps.as_bytes())?;

@@ -16,14 +16,17 @@ use crate::files::{FileError, read_if_present, sibling};
 pub use crate::config::conf::{ConfEntry, read_conf};
 pub use crate::config::include::IDENT_FILE;
 pub use crate::config::server_rules::{
-    TranslatedRules, ident_to_password, rules_behind_proxy, rules_by_address,
+    TranslatedRules, implicit_rejects, reject_ident, rules_behind_proxy, rules_by_address,
 };
 pub use access::{access_lines, expand_name_files, read_access};
-pub use adopted::{AdoptedAccess, AdoptedServer, read_adopted_access};
+pub use adopted::{
+    AdoptedAccess, AdoptedServer, edited_original_rules, keep_rules_of_plain_source,
+    read_adopted_access,
+};
 pub use initial::{append_host_rule, migrate_initial_rules, store_initial_rules};
 pub use restored::{
-    RESTORED_PREFIX, UNFINISHED_RESTORE, detach_from_cluster, restored_settings,
-    store_restored_settings,
+    RESTORED_PREFIX, UNFINISHED_RESTORE, detach_from_cluster, published_settings,
+    restored_settings, store_restored_settings,
 };
 pub use settings::{AdoptedSettings, ChangedSetting, synchronous_standby_count};
 pub use stored::{StoredSlot, stored_slots, stored_superusers};

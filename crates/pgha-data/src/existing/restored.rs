@@ -10,7 +10,8 @@ use super::settings::SLOT_LIMIT;
 use super::{ConfEntry, HBA_FILE, IDENT_FILE, read_conf};
 use crate::config::include::is_include;
 use crate::config::{
-    AUTO_TUNED, GENERATED_HEADER, INCLUDE_FILE, SettingOwnership, quote_setting, setting_ownership,
+    AUTO_TUNED, CLUSTER_SETTINGS, GENERATED_HEADER, INCLUDE_FILE, SettingOwnership, quote_setting,
+    setting_ownership,
 };
 use crate::files::{At, FileError, read_if_present, write_atomically};
 
@@ -83,6 +84,12 @@ pub fn detach_from_cluster(data_dir: &Path, overrides: &[(&str, &str)]) -> Resul
     Ok(())
 }
 
+/// The settings that the former cluster has left in its data, as JSON.
+pub fn published_settings(data_dir: &Path) -> Option<String> {
+    let mut given = read_conf(&data_dir.join(INCLUDE_FILE)).ok()?.into_iter();
+    Some(given.rfind(|it| it.name == CLUSTER_SETTINGS)?.value)
+}
+
 /// Stores the settings with which a cluster starts that is formed from this data.
 pub fn store_restored_settings(
     data_dir: &Path,
@@ -95,12 +102,12 @@ pub fn store_restored_settings(
     write_atomically(&data_dir.join(SETTINGS_FILE), lines.as_bytes())
 }
 
-/// The result of [`store_restored_settings`], with [`RESTORED_PREFIX`] before each key.
+/// The result of [`store_restored_settings`].
 pub fn restored_settings(data_dir: &Path) -> Result<BTreeMap<String, String>, FileError> {
     let text = read_if_present(&data_dir.join(SETTINGS_FILE))?.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     Ok(pairs
-        .map(|(key, value)| (format!("{RESTORED_PREFIX}{key}"), value.to_owned()))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect())
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use pgha_core::settings::waits_for_replicas;
+
 use super::{ConfEntry, StoredSlot};
 use crate::config::{
     ParameterTrust, QuoteError, RESTORE_COMMAND, SettingOwnership, UserParameters, quote_setting,
@@ -18,6 +20,8 @@ const REPORTED_OVERRIDES: [(&str, &str); 6] = [
     ("recovery_min_apply_delay", "0"),
     ("synchronous_standby_names", ""),
 ];
+/// A server with one of these already had automatic failover.
+const FAILOVER_LIBRARIES: [&str; 2] = ["repmgr", "pgautofailover"];
 /// `ALTER SYSTEM` writes to this file, which stays as it is.
 const AUTO_CONF: &str = "postgresql.auto.conf";
 /// The parameter that limits the WAL retained by a slot, followed by pgha's default.
@@ -56,6 +60,14 @@ impl AdoptedSettings {
             .map(|given| (given.name.as_str(), given))
             .collect();
         let mut adopted = Self::default();
+        let value = |name: &str| in_force.get(name).map_or("", |it| it.value.as_str());
+        let has_failover = |it: &str| value("shared_preload_libraries").contains(it);
+        // `synchronous_standby_names` overrides this below.
+        if !waits_for_replicas(value("synchronous_commit"))
+            || FAILOVER_LIBRARIES.into_iter().any(has_failover)
+        {
+            adopted.stay_asynchronous();
+        }
         for (name, given) in in_force {
             let stays = given
                 .file
@@ -78,6 +90,12 @@ impl AdoptedSettings {
             }
         }
         adopted
+    }
+
+    /// Keeps a server without synchronous standbys asynchronous. Others become synchronous.
+    pub(super) fn stay_asynchronous(&mut self) {
+        let mode = self.cluster.entry("sync.mode".to_owned());
+        mode.or_insert_with(|| "async".to_owned());
     }
 
     fn add_tuned(&mut self, name: &str, value: &str, pgha_value: &str) {

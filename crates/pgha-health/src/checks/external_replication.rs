@@ -172,7 +172,7 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
     let guarantee_held = state.guaranteed_sets().is_some()
         && entries.all(|entry| entry.cause.accepts_loss_for().is_none());
     let subscriptions = found.subscriptions.iter();
-    // A declared slot without a usable copy may not have been recreated yet.
+    // A declared slot without a usable copy is lost.
     let missing = state.settings.declared_slots().filter(|(name, declared)| {
         let exists = |slot: &ConsumerSlot| slot.is_logical && slot.name == **name;
         !declared.is_physical() && !found.slots.iter().any(exists)

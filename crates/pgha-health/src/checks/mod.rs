@@ -35,12 +35,16 @@ const VACUUM_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How many objects a warning names.
 const NAMED_MAX: usize = 10;
 
-/// Starts the collation check and the scrub, which run until the process exits.
+/// Starts the checks that need no shared session, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
     if let Some(server) = &monitor.node.server {
         monitor.node.supervise(
             "collations",
             collation::watch(Arc::clone(monitor), Arc::clone(server)),
+        );
+        monitor.node.supervise(
+            "WAL of a stopped primary",
+            unarchived::watch_stops(Arc::clone(monitor), Arc::clone(server)),
         );
         scrub::start(monitor, server);
     }

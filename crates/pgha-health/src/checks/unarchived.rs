@@ -1,11 +1,13 @@
 //! Has a former primary archive the WAL that its archiver left, and reports what is missing.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_core::Reason;
 use pgha_core::report::{Finding, MemberState};
 use pgha_data::unarchived::{is_done, ready_path};
-use pgha_node::context::Joined;
+use pgha_node::context::{Joined, Published};
 use pgha_node::postgres::LocalPostgres;
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +16,7 @@ use super::{POLL_INTERVAL, record_event};
 use crate::HealthMonitor;
 
 const NAME: &str = "unarchived WAL";
+const STOPPED_NAME: &str = "WAL of a stopped primary";
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Once for each run of PostgreSQL is enough, because a primary restarts to become a replica.
@@ -36,6 +39,42 @@ pub(super) async fn watch(monitor: &HealthMonitor) -> ! {
         }
     }
     std::future::pending().await
+}
+
+/// Archives the last WAL of a primary that an operator has stopped.
+pub(super) async fn watch_stops(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres>) {
+    let Some(joined) = monitor.node.joined() else {
+        return;
+    };
+    let is_stopped = |now: &Arc<Published>| {
+        now.why.state == MemberState::Stopped && now.why.reason == Some(Reason::StoppedByOperator)
+    };
+    let mut published = joined.published.clone();
+    while published.wait_for(is_stopped).await.is_ok() {
+        let archive = async {
+            loop {
+                let state = Arc::clone(&joined.raft.state().borrow().state);
+                let failure = server.archive_after_shutdown(&state).await.err();
+                let finding = failure.map(|error| Finding {
+                    text: format!("{error:#}"),
+                    hint:
+                        "repair the archive, or start this member again; until then, keep its data"
+                            .to_owned(),
+                });
+                let is_done = finding.is_none();
+                monitor.node.findings.set(STOPPED_NAME, finding);
+                if is_done {
+                    std::future::pending::<()>().await;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = archive => {}
+            _ = published.wait_for(|now| !is_stopped(now)) => {}
+        }
+        monitor.node.findings.set(STOPPED_NAME, None);
+    }
 }
 
 pub(super) fn clear(monitor: &HealthMonitor) {

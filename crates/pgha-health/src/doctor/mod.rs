@@ -241,16 +241,19 @@ fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findin
 /// Reports who may change the cluster.
 fn check_access(access: &Access, findings: &mut Findings) {
     let (text, hint) = match (access.is_open(), access.has_secret()) {
-        (false, _) => {
-            let text = "the gRPC port requires authentication";
+        (false, has_secret) => {
+            let text = match has_secret {
+                true => "the gRPC port requires authentication",
+                false => "the gRPC port accepts only root and pgha's OS user on this host",
+            };
             return findings.add(CheckStatus::Ok, "access", text, "");
         }
         (true, true) => (
             "a cluster secret is configured, but unauthenticated requests are still accepted",
-            "once every member has the secret, run `pgha-ctl settings set require_secret=true`",
+            "give every member the secret, then run `pgha-ctl settings set require_secret=true` unless pgha has done so",
         ),
         (true, false) => (
-            "the cluster has no secret: any host that can reach the gRPC port can change the primary and the settings",
+            "the cluster is insecure: any host that can reach the gRPC port can control it and read its data",
             "generate a secret with `pgha secret new` and install it on every member; see docs/security.md",
         ),
     };

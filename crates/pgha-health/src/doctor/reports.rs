@@ -142,7 +142,8 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         findings.add(CheckStatus::Ok, "commits", text, "");
     } else {
         let opted_out = primary.and_then(|it| it.standbys.as_ref()?.opted_out.as_deref());
-        check_commit_durability(&sync, bypassed.as_ref(), opted_out, findings);
+        let is_alone = primary.is_some() && sync.count == 0 && status::expects_standbys(state);
+        check_commit_durability(&sync, is_alone, bypassed.as_ref(), opted_out, findings);
     }
     if bypassed.is_none() {
         check_wal_receiver(state, findings);
@@ -179,6 +180,7 @@ fn check_drill(joined: &Joined, findings: &mut Findings) {
 /// Reports whether a failover could lose commits now.
 fn check_commit_durability(
     sync: &v1::SyncStatus,
+    is_alone: bool,
     bypassed: Option<&Finding>,
     opted_out: Option<&str>,
     findings: &mut Findings,
@@ -193,7 +195,10 @@ fn check_commit_durability(
             ),
         };
         let text = format!("{cause}: a failover may lose commits");
-        (CheckStatus::Warning, text, hint)
+        match is_alone {
+            true => (CheckStatus::Problem, text, hint),
+            false => (CheckStatus::Warning, text, hint),
+        }
     });
     let good = match sync.keeps_commits {
         true => "a failover will not lose acknowledged commits",

@@ -10,8 +10,9 @@ use std::time::UNIX_EPOCH;
 
 use pgha_config::{BackupConfig, Config};
 use pgha_core::ClusterState;
-use pgha_core::profile::Profile;
+use pgha_core::profile::{Profile, RULES};
 use pgha_data::Version;
+use pgha_data::existing::read_adopted_access;
 use pgha_node::postgres::LocalPostgres;
 use pgha_notify_targets::{Channel, Target};
 
@@ -60,6 +61,7 @@ pub(super) async fn read(monitor: &HealthMonitor, server: ServerInfo) -> anyhow:
         // Until its PostgreSQL has served, a new member may have neither the settings nor the data.
         if profile.postgres.is_some() {
             add_certificate(&mut profile, &local, &view.state);
+            add_rules(&mut profile, &local);
         }
         profile
     });
@@ -163,6 +165,20 @@ fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) {
             .items
             .insert(name.clone(), content.unwrap_or_default());
     }
+}
+
+/// The authentication rules that each member stores for itself. Those of its configuration that allow
+/// clients may name its own addresses.
+fn add_rules(profile: &mut Profile, local: &LocalPostgres) {
+    let Ok(kept) = read_adopted_access(&local.layout.data_dir) else {
+        return;
+    };
+    let postgres = &local.config.postgres;
+    let mut rejects = [postgres.hba.get(), postgres.server_hba.get()].concat();
+    rejects.retain(|line| line.split_whitespace().any(|field| field == "reject"));
+    let lines = [kept.rules, kept.ident, rejects].concat();
+    let words = Vec::from_iter(lines.iter().flat_map(|line| line.split_whitespace()));
+    profile.items.insert(RULES.to_owned(), checksum(words));
 }
 
 fn add_certificate(profile: &mut Profile, local: &LocalPostgres, state: &ClusterState) {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use pgha_core::report::Finding;
 use pgha_data::config::{
     self, UserParameters, alter_system_settings, disabled_lines, fingerprint, restore_include,
 };
+use pgha_data::existing::edited_original_rules;
 use pgha_data::{FileError, has_ignored_hba_edits};
 use pgha_node::context::Event;
 use pgha_node::postgres::{LocalPostgres, SLOT_SYNC_MIN_VERSION, STATEMENT_TIMEOUT};
@@ -84,7 +86,7 @@ struct FileState {
 struct DataDirState {
     /// Whether `postgresql.conf` had lost the line by which PostgreSQL reads pgha's settings.
     lost_include: Result<bool, FileError>,
-    has_unread_rules: bool,
+    unread_rules: Option<PathBuf>,
     altered: BTreeMap<String, String>,
     fitted: BTreeMap<String, String>,
     parameters: UserParameters,
@@ -114,7 +116,9 @@ impl DataDirState {
         parameters.iter().for_each(|pair| pair.hash(&mut hasher));
         Self {
             lost_include,
-            has_unread_rules: has_ignored_hba_edits(data_dir),
+            unread_rules: has_ignored_hba_edits(data_dir)
+                .then(|| data_dir.join("pg_hba.conf"))
+                .or_else(|| edited_original_rules(data_dir, server.marked_at()?)),
             altered: alter_system_settings(data_dir),
             fitted,
             parameters,
@@ -155,7 +159,7 @@ impl TakeoverMonitor {
                 tracing::warn!(%error, "could not restore the include of pgha's settings in postgresql.conf");
             }
         }
-        self.report_manual_changes(data.has_unread_rules, data.altered);
+        self.report_manual_changes(data.unread_rules, data.altered);
         // Operators may set a size in PostgreSQL's files, or change a container's limit, without
         // going through pgha.
         if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
@@ -171,11 +175,19 @@ impl TakeoverMonitor {
 
     /// Reports manual changes to PostgreSQL's own files that have less effect than operators may
     /// expect.
-    fn report_manual_changes(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
-        let unread = has_unread_rules.then(|| Finding {
-            text: "pg_hba.conf in the data directory was edited, but PostgreSQL does not use that file".to_owned(),
+    fn report_manual_changes(
+        &mut self,
+        unread_rules: Option<PathBuf>,
+        altered: BTreeMap<String, String>,
+    ) {
+        let unread = unread_rules.map(|file| Finding {
+            text: format!(
+                "{} was edited, but PostgreSQL does not use that file",
+                file.display()
+            ),
             hint: "add each rule with `pgha-ctl settings set postgres.hba.NAME=LINE`, then revert \
-                   the file or delete its first line".to_owned(),
+                   the file"
+                .to_owned(),
         });
         self.monitor.node.findings.set("pg_hba.conf", unread);
         let altered = altered.into_iter().map(|(name, value)| {

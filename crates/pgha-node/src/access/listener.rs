@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nix::unistd::{Uid, User, geteuid};
 use parking_lot::Mutex;
+use pgha_runtime::socket_owner::socket_owner;
 use pgha_tls::{AcceptedStream, Caller, LocalCaller, ProvenNames, Role, listen_locally};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -54,8 +55,9 @@ pub async fn accept_connections(
         };
         // A failure only costs latency: a renewal is one small packet.
         let _ = stream.set_nodelay(true);
-        if !access.has_secret() {
-            let sender = access.sender(NO_IDENTITY, Some(address));
+        let is_trusted = access.trusts(&stream, address);
+        if is_trusted && !access.has_secret() {
+            let sender = Sender::new(NO_IDENTITY, Some(address), is_trusted);
             let _ = members
                 .send(Ok(IncomingConnection::uncounted(stream, sender)))
                 .await;
@@ -63,7 +65,7 @@ pub async fn accept_connections(
             let access = Arc::clone(&access);
             let (members, others) = (members.clone(), others.clone());
             main.spawn(async move {
-                let handshake = access.handshake(stream, address, permit);
+                let handshake = access.handshake(stream, address, is_trusted, permit);
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok((link, true))) => drop(members.send(Ok(link)).await),
                     Ok(Ok((link, false))) => drop(others.send(Ok(link)).await),
@@ -75,17 +77,24 @@ pub async fn accept_connections(
     }
 }
 
-impl Access {
-    /// Builds the sender for a connection. `address` is `None` for a local connection.
-    fn sender(&self, caller: Caller, address: Option<SocketAddr>) -> Sender {
-        let is_unauthenticated = matches!(caller, Caller::Unauthenticated(_));
+impl Sender {
+    /// `address` is `None` for a local connection. A trusted one needs no credentials.
+    fn new(caller: Caller, address: Option<SocketAddr>, is_trusted: bool) -> Self {
         let address = address.map(|address| address.ip().to_canonical().to_string());
-        Sender {
+        Self {
+            is_unrestricted: is_trusted && matches!(caller, Caller::Unauthenticated(_)),
             caller,
             address: address.unwrap_or_default(),
-            is_unrestricted: is_unauthenticated && self.is_open(),
             names: ProvenNames::default(),
         }
+    }
+}
+
+impl Access {
+    /// Whether this connection needs no credentials.
+    fn trusts(&self, stream: &TcpStream, peer: SocketAddr) -> bool {
+        let owner = || socket_owner(peer, stream.local_addr().ok()?);
+        !self.requires_secret() && (self.admits_any_host || owner().is_some_and(is_local_admin))
     }
 
     /// Performs the handshake. Returns the connection and whether the caller may be a member.
@@ -93,6 +102,7 @@ impl Access {
         &self,
         stream: TcpStream,
         address: SocketAddr,
+        is_trusted: bool,
         permit: ConnectionPermit,
     ) -> io::Result<(IncomingConnection, bool)> {
         let keyring = self.keyring.as_ref();
@@ -102,12 +112,11 @@ impl Access {
         };
         let (stream, sender, may_be_member, is_valid): (Box<dyn Stream>, _, _, _) = match accepted {
             AcceptedStream::Open(stream) => {
-                let sender = self.sender(NO_IDENTITY, Some(address));
+                let sender = Sender::new(NO_IDENTITY, Some(address), is_trusted);
                 // Members keep connections for days. Those opened before the cluster was closed
                 // must not continue without TLS.
-                let is_valid = sender.is_unrestricted.then(|| Arc::clone(&self.is_open));
-                let may_be_member = sender.is_unrestricted;
-                (Box::new(stream), sender, may_be_member, is_valid)
+                let is_valid = is_trusted.then(|| Arc::clone(&self.is_secret_optional));
+                (Box::new(stream), sender, is_trusted, is_valid)
             }
             AcceptedStream::Tls {
                 stream,
@@ -117,7 +126,7 @@ impl Access {
                 let is_member = matches!(caller, Caller::Member(_));
                 let sender = Sender {
                     names: ProvenNames::of_caller(&stream),
-                    ..self.sender(caller, Some(address))
+                    ..Sender::new(caller, Some(address), is_trusted)
                 };
                 (Box::new(stream), sender, is_member, Some(is_valid))
             }
@@ -156,7 +165,7 @@ pub async fn accept_local_connections(
         };
         let account = LocalCaller::of(&stream).map(|caller| Uid::from_raw(caller.uid));
         let caller = match account {
-            Ok(uid) if uid.is_root() || uid == geteuid() => Caller::Person {
+            Ok(uid) if is_local_admin(uid) => Caller::Person {
                 name: user_name(uid),
                 role: Role::Admin,
             },
@@ -164,11 +173,15 @@ pub async fn accept_local_connections(
                 Caller::Unauthenticated("this OS user is neither root nor the user that runs pgha")
             }
         };
-        let sender = access.sender(caller, None);
+        let sender = Sender::new(caller, None, access.is_open());
         let _ = queue
             .send(Ok(IncomingConnection::uncounted(stream, sender)))
             .await;
     }
+}
+
+fn is_local_admin(uid: Uid) -> bool {
+    uid.is_root() || uid == geteuid()
 }
 
 fn user_name(uid: Uid) -> String {

@@ -29,9 +29,11 @@ pub struct Access {
     own_certificate: Option<Arc<OwnCertificate>>,
     /// The cluster's members, as known locally.
     members: Mutex<BTreeSet<MemberName>>,
-    /// If set, unauthenticated callers may do everything, and this member connects to members that
-    /// lack the secret.
-    is_open: Arc<AtomicBool>,
+    /// If set, root and this process's user on this host need no credentials, and this member
+    /// connects to members that lack the secret.
+    is_secret_optional: Arc<AtomicBool>,
+    /// While the secret is optional, no other caller needs credentials either.
+    admits_any_host: bool,
     /// Names whose identities are refused.
     revoked: Mutex<BTreeSet<String>>,
 }
@@ -41,7 +43,7 @@ impl Access {
     /// already belongs to a cluster, which may have been formed without a secret.
     pub fn prepare(config: &Config, is_member: bool) -> anyhow::Result<Self> {
         if !config.authenticates_members() {
-            return Ok(Self::open());
+            return Ok(Self::without_secret(config.insecure));
         }
         let secrets = config.secrets.as_ref();
         let own_certificate = config
@@ -51,24 +53,28 @@ impl Access {
         let own_certificate = own_certificate.transpose()?;
         let keyring = Keyring::of(secrets, config.name.as_str(), own_certificate.clone())?;
         let keyring = Arc::new(keyring);
-        let is_open = is_member && !require_secret::is_closed(&config.data_dir);
-        let is_open = Arc::new(AtomicBool::new(is_open));
+        let is_optional = is_member && !require_secret::is_closed(&config.data_dir);
+        // Members on other hosts may not have the secret yet.
+        let admits_any_host = config.insecure || is_optional && config.remote_peer().is_some();
+        let is_secret_optional = Arc::new(AtomicBool::new(is_optional));
         pgha_tls::set_default_dialer(Dialer::Member {
             keyring: Arc::clone(&keyring),
-            allow_plaintext: Arc::clone(&is_open),
+            allow_plaintext: Arc::clone(&is_secret_optional),
         });
         Ok(Self {
             keyring: Some(keyring),
             own_certificate,
-            is_open,
+            is_secret_optional,
+            admits_any_host,
             ..Self::default()
         })
     }
 
-    /// Open access, for a member without a secret.
-    pub fn open() -> Self {
+    /// The access rules of a member without a secret.
+    pub fn without_secret(admits_any_host: bool) -> Self {
         Self {
-            is_open: Arc::new(AtomicBool::new(true)),
+            is_secret_optional: Arc::new(AtomicBool::new(true)),
+            admits_any_host,
             ..Self::default()
         }
     }
@@ -92,9 +98,14 @@ impl Access {
         })
     }
 
-    /// Whether unauthenticated callers may do everything.
+    /// Whether members must authenticate with the secret or a certificate.
+    pub fn requires_secret(&self) -> bool {
+        !self.is_secret_optional.load(Ordering::Relaxed)
+    }
+
+    /// Whether any host may do everything.
     pub fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Relaxed)
+        self.admits_any_host && !self.requires_secret()
     }
 
     /// Refuses a call that its sender may not make.
@@ -113,6 +124,10 @@ impl Access {
             ))),
             Some(Requirement::Nothing) => Ok(()),
             Some(_) if from.is_unrestricted => Ok(()),
+            Some(_) if self.keyring.is_none() => Err(Status::unauthenticated(
+                "this member has no cluster secret, so it accepts only root and its own OS user on \
+                 its own host: configure the same secret_file on every member; see docs/security.md",
+            )),
             Some(Requirement::Member) => match &from.caller {
                 Caller::Member(_) => Ok(()),
                 Caller::Person { .. } => Err(Status::permission_denied(
@@ -137,7 +152,7 @@ pub struct Sender {
     caller: Caller,
     /// The caller's address; empty for a local caller.
     address: String,
-    /// The caller is unauthenticated but may do everything, because the cluster is open.
+    /// The caller has no credentials, but may do everything because the secret is optional.
     is_unrestricted: bool,
     /// For a member with a certificate, the names that it may use.
     names: ProvenNames,
@@ -168,7 +183,12 @@ impl Sender {
         }
     }
 
-    /// Refuses unauthenticated senders even in an open cluster. Used for requests that grant
+    /// Whether the sender may see the settings unredacted, as it must in order to edit them.
+    pub fn may_see_secrets(&self) -> bool {
+        self.require_role(Role::Admin).is_ok()
+    }
+
+    /// Refuses senders without credentials even if the secret is optional. Used for requests that grant
     /// superuser rights.
     pub fn require_authenticated(&self) -> Result<(), Status> {
         match self.caller {

@@ -82,8 +82,8 @@ pub fn watch_settings(
         }
         access.revoked.lock().clone_from(&state.revoked_identities);
         let closed = state.settings.require_secret;
-        let was_open = access.is_open.swap(!closed, Ordering::Relaxed);
-        if was_open == closed || closed != blocking_io(|| is_closed(&data_dir)) {
+        let was_optional = access.is_secret_optional.swap(!closed, Ordering::Relaxed);
+        if was_optional == closed || closed != blocking_io(|| is_closed(&data_dir)) {
             let written = blocking_io(|| write(&data_dir, closed));
             written.unwrap_or_else(|error| tracing::warn!(%error, "could not write {FILE}"));
         }

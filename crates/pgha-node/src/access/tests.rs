@@ -51,6 +51,15 @@ fn person(role: Role) -> Sender {
     })
 }
 
+/// The access rules of a member of a cluster that requires its secret.
+fn closed() -> Access {
+    let secrets = pgha_tls::ClusterSecret::generate().text().parse().unwrap();
+    Access {
+        keyring: Some(Arc::new(Keyring::of(Some(&secrets), "n1", None).unwrap())),
+        ..Access::default()
+    }
+}
+
 fn code(access: &Access, call: &str, from: &Sender) -> Code {
     let authorized = access.authorize(&format!("/pgha.v1.{call}"), from);
     authorized.map_or_else(|refusal| refusal.code(), |()| Code::Ok)
@@ -65,7 +74,7 @@ fn each_call_is_in_the_table_once() {
 
 #[test]
 fn callers_are_authorized_by_role() {
-    let access = Access::default();
+    let access = closed();
     let code = |call: &str, from: &Sender| code(&access, call, from);
     let stranger = sender(Caller::Unauthenticated("none was given"));
     for call in all_calls() {
@@ -126,7 +135,7 @@ fn operation_is_attributed_to_the_authenticated_identity() {
 /// A CA also signs certificates for non-members, such as a person without a URI or a web server.
 #[test]
 fn certificate_that_names_no_member_cannot_request_operations() {
-    let access = Access::default();
+    let access = closed();
     let mut state = ClusterState::default();
     let member = Member::new(
         MemberKind::Data,

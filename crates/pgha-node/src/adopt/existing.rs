@@ -9,7 +9,8 @@ use pgha_core::formation::ExistingData;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState;
 use pgha_data::existing::{
-    AdoptedServer, UNFINISHED_RESTORE, restored_settings, rules_by_address, stored_superusers,
+    AdoptedServer, RESTORED_PREFIX, UNFINISHED_RESTORE, restored_settings, rules_by_address,
+    stored_superusers,
 };
 use pgha_data::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
@@ -67,7 +68,9 @@ impl ExistingCluster {
                 .settings
                 .protect_lagging_slots(&preserved.slots, found.end);
             parameters = preserved.settings.cluster;
-            parameters.extend(restored_settings(&server.layout.data_dir)?);
+            let restored = restored_settings(&server.layout.data_dir)?.into_iter();
+            parameters
+                .extend(restored.map(|(key, value)| (format!("{RESTORED_PREFIX}{key}"), value)));
         }
         Ok(Self {
             server: Some(Arc::clone(server)),

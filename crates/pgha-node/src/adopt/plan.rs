@@ -138,7 +138,7 @@ impl Plan {
                 .into_iter()
                 .map(|changed| change(&changed.name, changed.was, changed.now))
                 .collect(),
-            cluster_parameters: preserved.settings.cluster,
+            cluster_parameters: with_sync_mode(config, preserved.settings.cluster),
             rules: rules
                 .changed
                 .into_iter()
@@ -153,6 +153,22 @@ impl Plan {
             slots: preserved.slots.into_iter().map(|slot| slot.name).collect(),
         })
     }
+}
+
+/// Adds the mode that the cluster will have.
+fn with_sync_mode(
+    config: &Config,
+    mut settings: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    const KEY: &str = "sync.mode";
+    if config.initial_keys.contains(KEY) {
+        settings.insert(KEY.to_owned(), config.initial.sync_mode.as_str().to_owned());
+    } else if !config.is_patroni {
+        settings
+            .entry(KEY.to_owned())
+            .or_insert_with(|| "sync".to_owned());
+    }
+    settings
 }
 
 pub(super) fn text(plan: &Plan) -> String {

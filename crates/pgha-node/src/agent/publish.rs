@@ -27,7 +27,12 @@ impl Agent {
 
     fn left_out_detail(&self) -> Option<String> {
         let left_out = self.left_out.iter();
-        let left_out = left_out.map(|(name, left_out)| format!("{name} = {}", left_out.value));
+        let left_out = left_out.map(|(name, left_out)| {
+            format!(
+                "{name} = {}",
+                pgha_core::redact::value(name, &left_out.value)
+            )
+        });
         let left_out = left_out.collect::<Vec<_>>().join(", ");
         let why = &self.left_out.values().next()?.why;
         Some(format!(

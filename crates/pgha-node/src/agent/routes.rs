@@ -171,7 +171,7 @@ impl Agent {
         let end = primary_wal_end(&view.state, reports);
         let max = view.state.settings.read_max_lag;
         let near = |report: &MemberReport| lag_of(report, end).is_none_or(|lag| lag <= max);
-        let max_age = Duration::from_millis(view.state.settings.read_max_age_ms);
+        let max_age = view.state.settings.read_max_age();
         let is_new = |report: &MemberReport| {
             let age = || self.wal_history.age(report.replayed?, now);
             max_age.is_zero() || age().is_some_and(|age| age <= max_age)
@@ -202,8 +202,8 @@ impl Agent {
                 is_distant: view.state.settings.read_prefer_site
                     && view.state.site_of(name) != view.state.site_of(self.own_name()),
             };
-            let excluded = member.tags.no_load_balance || member.tags.drained;
-            let excluded = excluded || !is_allowed_by_read_mode(&view.state, name);
+            let excluded =
+                !member.tags.allow_reads() || !is_allowed_by_read_mode(&view.state, name);
             let is_ready = !is_own || self.can_identify_clients(&view.state);
             let good = |report: &MemberReport| {
                 let is_paused = report.findings.contains_key(REPLAY_PAUSED);
@@ -240,16 +240,28 @@ impl Agent {
         peers: &BTreeMap<MemberName, ReceivedReport>,
         own: Option<&MemberReport>,
     ) {
-        let max_age = Duration::from_millis(view.state.settings.read_max_age_ms);
-        let Some(record) = view.state.primary().filter(|record| record.opened) else {
+        let max_age = view.state.settings.read_max_age();
+        if max_age.is_zero() {
             return;
+        }
+        let now = clock::now();
+        let live = peers.values().filter(|peer| peer.is_alive(now));
+        let reports = live.map(|peer| (&peer.report, peer.at));
+        let reports = reports.chain(own.map(|own| (own, now)));
+        let record = view.state.primary().filter(|record| record.opened);
+        let primary = record.map(|it| reports.clone().find(|(report, _)| report.name == it.node));
+        let sample = match primary {
+            // It may be writing, unseen.
+            Some(None) => None,
+            Some(Some((report, at))) if report.gate_open.is_some() => report.received.zip(Some(at)),
+            // A quorum vouches that nobody writes, so data does not age.
+            _ if self.role.borrow().quorum_fresh => {
+                let replayed = reports.filter_map(|(report, _)| report.replayed).max();
+                replayed.max(self.wal_history.last_end()).zip(Some(now))
+            }
+            _ => None,
         };
-        let own = own.filter(|own| own.name == record.node);
-        let peer = peers.get(&record.node);
-        let peer = peer.map(|peer| (&peer.report, peer.at));
-        let reported = own.map(|own| (own, clock::now())).or(peer);
-        let reported = reported.and_then(|(report, at)| Some((report.received?, at)));
-        if let Some((end, at)) = reported.filter(|_| !max_age.is_zero()) {
+        if let Some((end, at)) = sample {
             self.wal_history.record(end, at, max_age);
         }
     }

@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn reads_member_addresses_of_earlier_releases() {
         for release in &RELEASES[1..] {
-            let saved = join::load_members(&fixtures(release).join("member"));
+            let saved = pgha_config::load_members(&fixtures(release).join("member"));
             let addresses: Vec<_> = saved.values().collect();
             assert_eq!(addresses, ["127.0.0.1:7402", "127.0.0.1:7403"]);
         }

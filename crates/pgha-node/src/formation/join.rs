@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use pgha_config::NAME_FILE;
+use pgha_config::{MEMBERS_FILE, NAME_FILE, load_members};
 use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason};
 use pgha_data::write_atomically;
 use pgha_proto::v1;
@@ -20,7 +20,6 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// About how many fsyncs an admission waits for. They are assumed to be as fast as this member's.
 const FSYNCS_TO_ADMIT: u32 = 12;
 const HOPS_MAX: u32 = 3;
-const FILE: &str = "members.json";
 
 impl Formation {
     /// The addresses to join through. Configured addresses have no member name yet and serve as
@@ -207,7 +206,7 @@ impl Refusal {
 }
 
 fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join(FILE)
+    data_dir.join(MEMBERS_FILE)
 }
 
 /// Saves this member's name for its next start. A recreated container has a different host name,
@@ -234,12 +233,6 @@ pub fn save_members(data_dir: &Path, me: &MemberName, state: &ClusterState) {
     if let Err(error) = write_atomically(&path(data_dir), &text) {
         tracing::warn!(%error, "could not save the other members' addresses");
     }
-}
-
-/// Loads the saved member addresses.
-pub fn load_members(data_dir: &Path) -> PeerAddresses {
-    let text = std::fs::read(path(data_dir)).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
 }
 
 #[cfg(test)]

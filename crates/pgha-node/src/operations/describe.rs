@@ -79,15 +79,15 @@ pub fn change(change: &Change) -> String {
         Change::RevokeIdentity(name) => format!("identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("identity {name} is valid again"),
         Change::SlotMade(made) => format!(
-            "logical slot {} was created on {}: its consumer receives only changes from {} onward",
+            "logical slot {} begins on {}: its consumer receives only changes from {} onward",
             made.slot, made.node, made.from
         ),
         Change::Settings(change) => {
             let diff = change.summary.iter();
             let diff = diff.map(|(key, diff)| {
                 let (from, to) = (
-                    value_or_unset(diff.from.as_ref()),
-                    value_or_unset(diff.to.as_ref()),
+                    value_or_unset(key, diff.from.as_ref()),
+                    value_or_unset(key, diff.to.as_ref()),
                 );
                 let why = diff.why.as_ref();
                 let why = why.map_or_else(String::new, |why| {
@@ -223,8 +223,8 @@ pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
 /// Describes a setting that pgha reverted, for operators.
 pub fn reverted_setting((key, diff): (&String, &ValueChange)) -> String {
     let (from, to) = (
-        value_or_unset(diff.from.as_ref()),
-        value_or_unset(diff.to.as_ref()),
+        value_or_unset(key, diff.from.as_ref()),
+        value_or_unset(key, diff.to.as_ref()),
     );
     let why = diff.why.as_deref().unwrap_or_default();
     format!(
@@ -232,8 +232,8 @@ pub fn reverted_setting((key, diff): (&String, &ValueChange)) -> String {
     )
 }
 
-fn value_or_unset(value: Option<&String>) -> &str {
-    value.map_or("unset", String::as_str)
+fn value_or_unset<'a>(key: &str, value: Option<&'a String>) -> &'a str {
+    value.map_or("unset", |value| pgha_core::redact::value(key, value))
 }
 
 fn join_names(names: &BTreeSet<MemberName>) -> String {

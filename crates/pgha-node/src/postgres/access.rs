@@ -15,7 +15,7 @@ use pgha_data::config::{
     HbaAddress, HbaOptions, LocalNetworks, check_shared_hba, check_shared_ident,
     is_address_restricted, lint_hba, write_authentication, write_passfile,
 };
-use pgha_data::existing::{expand_name_files, read_adopted_access};
+use pgha_data::existing::{expand_name_files, implicit_rejects, read_adopted_access};
 use pgha_postgres::pooler_rules::{Rule, rules_from_lines};
 
 use super::{LocalPostgres, files};
@@ -148,6 +148,8 @@ impl LocalPostgres {
         }
         if !server_lines.is_empty() {
             server_lines = self.valid_or_previous_lines(server_lines);
+        } else if state.settings.implicit_reject {
+            shared_lines.extend(implicit_rejects(&[&*user_lines, &*shared_lines].concat()));
         }
         Ok(HbaOptions {
             system_user: pgha_data::effective_user_name().unwrap_or_default(),

@@ -268,6 +268,11 @@ impl LocalPostgres {
         self.mark_path().exists()
     }
 
+    /// When the data directory was adopted or first cloned.
+    pub fn marked_at(&self) -> Option<std::time::SystemTime> {
+        self.mark_path().metadata().ok()?.modified().ok()
+    }
+
     /// Marks the data directory as that of a member of this cluster.
     pub fn mark(&self, state: &ClusterState) {
         let text = format!("{}\n", state.cluster_id);

@@ -78,7 +78,7 @@ impl Worker {
         let on_primary = keep.iter().filter(|(_, from)| from.is_none());
         for (name, _) in on_primary {
             if let Some(DeclaredSlot::Logical { database, plugin }) = declared(name) {
-                match self.create_logical(state, name, database, plugin).await {
+                match self.create_logical(name, database, plugin).await {
                     Ok(slot) => created.extend(slot),
                     Err(error) => failed = failed.or(Some(error)),
                 }
@@ -117,7 +117,6 @@ impl Worker {
     /// before its creation.
     async fn create_logical(
         &self,
-        state: &ClusterState,
         name: &str,
         database: &str,
         plugin: &str,
@@ -132,14 +131,7 @@ impl Worker {
         let from =
             Session::create_logical_slot(&options, database, name, plugin, STATEMENT_TIMEOUT);
         let from = from.await.with_context(|| RefusedSlot(name.to_owned()))?;
-        if state.slots_made.contains_key(name) {
-            tracing::warn!(
-                %from,
-                "re-created logical slot {name}: its consumer will not receive changes from before this WAL position"
-            );
-        } else {
-            tracing::info!(%from, "created logical slot {name}");
-        }
+        tracing::info!(%from, "created logical slot {name}");
         Ok(Some(SlotMade {
             slot: name.to_owned(),
             node: self.server().config.name.clone(),

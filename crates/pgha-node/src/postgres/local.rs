@@ -110,7 +110,14 @@ impl LocalPostgres {
     }
 
     pub(super) fn supports_syncfs(&self) -> bool {
-        self.installation().version.major >= 14
+        // Before Linux 5.8, `syncfs` reports no errors.
+        let kernel = nix::sys::utsname::uname().ok();
+        let release = kernel.as_ref().and_then(|it| it.release().to_str());
+        let numbers = release
+            .unwrap_or_default()
+            .split('.')
+            .map_while(|it| it.parse::<u32>().ok());
+        self.installation().version.major >= 14 && numbers.ge([5, 8])
     }
 
     /// The binaries of a major version. Cached, because a search is too slow during a cutover.

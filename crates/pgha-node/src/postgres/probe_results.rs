@@ -130,6 +130,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
                 failover: slot.failover,
                 synced: slot.synced,
                 lost_in_recovery: slot.conflicting,
+                is_being_created: slot.is_being_created,
             })
             .collect(),
         syncs_slots: false,
@@ -140,6 +141,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         is_replay_blocked,
         idle_xmin_slots,
         waiting_commit: probe.waiting_commit,
+        overrides_standbys: probe.overrides_standbys,
         lock_holders: None,
         history_ahead: None,
         is_at_abandoned_record: false,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pgha_core::decide::Upstream;
 use pgha_core::lineage::HistoryEnd;
+use pgha_core::redact;
 use pgha_core::report::{Finding, PendingValue, RejectedParameter};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
@@ -44,6 +45,7 @@ impl ExclusiveSession {
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
         self.settings.opened_timeline = opened_timeline(state, &self.server.config.name);
+        self.settings.cluster_settings = serde_json::json!(state.settings.published()).to_string();
         self.settings.supports_syncfs = self.server.supports_syncfs();
         self.settings.version = Some(self.server.installation().version);
         self.settings.certificate = blocking_io(|| self.server.certificate());
@@ -118,7 +120,7 @@ impl ExclusiveSession {
         ineffective.extend(unreadable.map(|(name, RejectedParameter { value, why })| {
             (
                 self.removal_hint(name, value),
-                format!("{name} = {value}: {why}"),
+                format!("{name} = {}: {why}", redact::value(name, value)),
             )
         }));
         self.record_unusable();
@@ -211,10 +213,10 @@ impl ExclusiveSession {
             }
         }
         for (name, RejectedParameter { value, why }) in &left_out {
-            let hint = self.removal_hint(name, value);
+            let (hint, shown) = (self.removal_hint(name, value), redact::value(name, value));
             tracing::error!(
                 why,
-                "ignoring {name} = {value}, with which PostgreSQL cannot start on this member \
+                "ignoring {name} = {shown}, with which PostgreSQL cannot start on this member \
                  (other parameters are applied): fix the cause and run `pgha-ctl reload`, or \
                  {hint}"
             );

@@ -37,6 +37,7 @@ fn server(pgbackrest: &str) -> Server {
         backlog_bytes_max: 1000,
         file: Path::new("pg_wal").join(FIRST),
         data_dir,
+        is_after_shutdown: false,
     };
     Server {
         _directory: directory,

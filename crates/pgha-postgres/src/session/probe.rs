@@ -35,6 +35,8 @@ pub struct Probe {
     pub awaits_flush: bool,
     /// Primary: when the oldest transaction began whose commit waits for standbys, in microseconds.
     pub waiting_commit: Option<i64>,
+    /// `synchronous_standby_names` is not what pgha has written, as after `ALTER SYSTEM`.
+    pub overrides_standbys: bool,
     /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
     /// lost its privileges.
     pub has_hidden_processes: bool,
@@ -131,6 +133,8 @@ pub struct Slot {
     pub conflicting: bool,
     /// Whether it keeps vacuum from removing rows.
     pub has_xmin: bool,
+    /// A logical slot whose creation still waits for running transactions.
+    pub is_being_created: bool,
 }
 
 impl Probe {
@@ -271,6 +275,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         startup_wait: row.text("startup_wait").map(str::to_owned),
         awaits_flush: row.flag("awaits_flush"),
         waiting_commit: row.optional("waiting_commit")?,
+        overrides_standbys: row.flag("overrides_standbys"),
         has_hidden_processes: row.flag("misses_processes"),
         processes: row.required("processes")?,
         receiver: None,
@@ -320,6 +325,7 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
         wal_status: row.text("wal_status").map(str::to_owned),
         temporary: row.flag("temporary"),
         has_xmin: row.flag("has_xmin"),
+        is_being_created: row.flag("is_being_created"),
         failover: row.text("failover") == Some("true"),
         synced: row.text("synced") == Some("true"),
         conflicting: matches!(
@@ -354,6 +360,8 @@ SELECT r AS in_recovery,
  (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier,
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS control_timeline,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
+ pg_catalog.current_setting('pgha.standbys', true)
+  <> '=' || pg_catalog.current_setting('synchronous_standby_names') AS overrides_standbys,
  processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush,
  (extract(epoch FROM waiting_commit) * 1000000)::bigint AS waiting_commit
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
@@ -386,6 +394,7 @@ ORDER BY w.pid";
 const SLOTS: &str = "\
 SELECT slot_name, slot_type, plugin, datoid, active_pid, restart_lsn, wal_status, temporary,
  s.xmin IS NOT NULL OR catalog_xmin IS NOT NULL AS has_xmin,
+ slot_type = 'logical' AND confirmed_flush_lsn IS NULL AS is_being_created,
  pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced,
  pg_catalog.to_jsonb(s) ->> 'invalidation_reason' AS invalidation_reason
 FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name";

@@ -76,8 +76,23 @@ pub struct Event {
     pub changes: Vec<v1::ChangedSetting>,
 }
 
+impl v1::ChangedSettings {
+    /// Replaces the values that not everyone may see.
+    pub fn redact(&mut self) {
+        for change in &mut self.changes {
+            for value in change.from.iter_mut().chain(&mut change.to) {
+                *value = pgha_core::redact::value(&change.key, value).to_owned();
+            }
+        }
+    }
+}
+
 impl From<v1::Event> for Event {
-    fn from(event: v1::Event) -> Self {
+    fn from(mut event: v1::Event) -> Self {
+        event
+            .settings
+            .iter_mut()
+            .for_each(v1::ChangedSettings::redact);
         let v1::Event {
             index,
             at,

@@ -12,8 +12,9 @@
 //! <dir>/store.new/     an unfinished store: no other member knows its id
 //! ```
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -72,6 +73,15 @@ enum Failure {
 pub(crate) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
     let host = |action, error| StoreError::host(dir, action, &error);
     fs::create_dir_all(dir).map_err(|error| host("creating the directory", error))?;
+    // The stores hold passwords.
+    for store in Store::quarantined_dirs(dir)
+        .iter()
+        .map(PathBuf::as_path)
+        .chain([dir])
+    {
+        let closed = fs::set_permissions(store, Permissions::from_mode(0o700));
+        closed.map_err(|error| host("setting the mode of the directory", error))?;
+    }
     let lock = lock(dir)?;
     match open_locked(dir, lock) {
         Ok(opened) => Ok(opened),

@@ -33,9 +33,8 @@ pub(super) struct Compat {
     pub(super) parameters: Vec<(String, String)>,
     /// The password that all nodes of the cluster share.
     pub(super) password: String,
-    /// The shared password's variable, if it is unset although this node forms the cluster and has
-    /// a superuser password. Its default is public.
-    pub(super) missing_secret_variable: Option<&'static str>,
+    /// The shared password's variable, if this node forms the cluster with its public default.
+    pub(super) public_secret_variable: Option<&'static str>,
     /// This node forms the cluster, and all others join it.
     is_first: bool,
     /// Hosts of other nodes.
@@ -158,10 +157,8 @@ impl Compat {
             Some(_) => ("PGREPL_TOKEN", postdock::DEFAULT_TOKEN),
             None => ("REPLICATION_PASSWORD", postdock::DEFAULT_PASSWORD),
         };
-        let is_given = |name: &str| node.var(name).is_some();
-        if self.is_first && !is_given(name) && is_given("POSTGRES_PASSWORD") {
-            self.missing_secret_variable = Some(name);
-        } else if self.password == default {
+        if self.password == default {
+            self.public_secret_variable = self.is_first.then_some(name);
             self.warn(format!(
                 "{name}, which authenticates the nodes to each other, has its publicly known \
                  default value: set the same new value on all nodes"

@@ -31,10 +31,10 @@ pub(super) fn find_or_create(
     if !password.is_empty() {
         // Written only once, because the secret may be rotated later.
         if !file.exists() {
-            if let Some(name) = compat.missing_secret_variable {
+            if let Some(name) = compat.public_secret_variable {
                 bail!(
-                    "pgha: {name} is not set: it authenticates the nodes to each other, and its \
-                     default is publicly known. Set it to the same value on all nodes"
+                    "pgha: {name} is not set, or has its publicly known default value: it \
+                     authenticates the nodes to each other. Set it to the same new value on all nodes"
                 );
             }
             write(&file, &ClusterSecret::from_password(password))?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use pgha_api::Features;
-use pgha_api::services::report_reclone_obstacle;
+use pgha_api::services::{apply_deferred_settings, copy_source_rules, report_reclone_obstacle};
 use pgha_health::{HealthMonitor, doctor, failover_drill};
 use pgha_node::context::Context;
 use pgha_node::operations::local_operations;
@@ -27,6 +27,8 @@ pub(super) fn start(
         pools_paused: context.pools_paused.subscribe(),
     });
     report_reclone_obstacle(context);
+    tokio::spawn(apply_deferred_settings(Arc::clone(node)));
+    node.supervise("source rules", copy_source_rules(Arc::clone(node)));
     pgha_notify::start(
         node,
         features.notify_targets.clone(),
@@ -45,6 +47,10 @@ pub(super) fn start(
         node.supervise(
             "discarded WAL",
             pgha_node::discarded_wal::run(Arc::clone(node)),
+        );
+        node.supervise(
+            "skipped timelines",
+            pgha_node::skipped_timelines::run(Arc::clone(node)),
         );
         node.supervise("prewarm", prewarm::run(Arc::clone(context)));
     }

@@ -7,10 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgha_config::Config;
 use pgha_core::command::{Adopted, Create};
-use pgha_core::settings::{KEYS, Sizes, SyncMode, SyncSite};
-use pgha_core::{Command, Level, Reason, Secret, Settings, Source};
-use pgha_data::config::memory_tuning::Memory;
-use pgha_data::existing::RESTORED_PREFIX;
+use pgha_core::{Command, Reason, Secret, Source};
 use pgha_node::context::Context;
 use pgha_node::formation::MemberStartup;
 use pgha_node::lease::{
@@ -18,7 +15,8 @@ use pgha_node::lease::{
 };
 use pgha_node::postgres::probe_source_addresses;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
-use pgha_runtime::environment::CONTAINER;
+
+use super::initial_settings::initial_settings;
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 const CREATE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,39 +51,6 @@ impl RaftGroup {
             raft: Arc::new(raft),
             binding,
         })
-    }
-}
-
-/// Merges an adopted server's parameters, and those of its settings that the configuration leaves
-/// at their default.
-fn merge_adopted_settings(
-    settings: &mut Settings,
-    adopted: impl IntoIterator<Item = (String, String)>,
-) {
-    let (given, default) = (settings.values(), Settings::default().values());
-    for (name, value) in adopted {
-        if let Some(key) = name.strip_prefix(RESTORED_PREFIX) {
-            if given.get(key) == default.get(key)
-                && let Err(error) = settings.set(key, &value)
-            {
-                tracing::warn!(%error, "could not restore a cluster setting");
-            }
-        } else if !KEYS.iter().any(|key| key.name == name) {
-            settings.postgres_parameters.entry(name).or_insert(value);
-        } else if given.get(&name) == default.get(&name) {
-            // Another pgha version may have sent a value that this one does not know.
-            let _ = settings.set(&name, &value);
-        }
-    }
-}
-
-/// Returns the default memory sizing. A container without a limit shares its host with others that
-/// pgha cannot see.
-fn default_sizes() -> Sizes {
-    let has_limit = Memory::detect().is_some_and(|memory| memory.is_limit);
-    match std::env::var_os(CONTAINER).is_some() && !has_limit {
-        true => Sizes::Postgres,
-        false => Sizes::Host,
     }
 }
 
@@ -126,35 +91,9 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
         if let (true, Some(agreed)) = (is_leader, context.formation.read_record()) {
             let binding = raft.store().binding();
             let Some(binding) = binding else { return };
-            let mut settings = context.node.config.initial.clone();
-            settings.require_secret = context.node.access.has_secret();
-            let has_v0_3 = agreed.level >= Level::V0_3;
-            settings.client_addresses = context.node.config.client_addresses.unwrap_or(has_v0_3);
-            // An adopted server keeps its current sizes.
-            if has_v0_3 && agreed.adopted.is_none() {
-                settings.sizes = context.node.config.sizes.unwrap_or_else(default_sizes);
-            }
-            let (config, mut adopted) = (&context.node.config, agreed.parameters);
-            if config.sync_mode.is_some() {
-                // Otherwise a configured `async` would count as unset.
-                adopted.remove(&format!("{RESTORED_PREFIX}sync.mode"));
-            }
-            merge_adopted_settings(&mut settings, adopted);
-            // Adopted and restored data keep their mode. With a member of an earlier release, the
-            // mode must not depend on which member writes this entry.
-            let has_mode =
-                config.sync_mode.is_some() || config.is_patroni || agreed.adopted.is_some();
-            if !has_mode && agreed.level >= Level::V0_5 {
-                settings.sync_mode = SyncMode::Sync;
-                settings.sync_by_default = true;
-            }
-            if agreed.level >= Level::V0_5 {
-                settings.read_prefer_site = config.read_prefer_site.unwrap_or(true);
-                // Restored data may have brought a value.
-                if settings.sync_site == SyncSite::Any {
-                    settings.sync_site = config.sync_site.unwrap_or(SyncSite::Auto);
-                }
-            }
+            let config = &context.node.config;
+            let is_adopted = agreed.adopted.is_some();
+            let settings = initial_settings(config, agreed.level, is_adopted, agreed.parameters);
             let source = match initial_source(config, agreed.adopted.as_ref()).await {
                 Ok(source) => source.map(Box::new),
                 Err(why) => {

@@ -5,6 +5,7 @@ mod claim;
 mod features;
 mod group;
 mod identity;
+mod initial_settings;
 mod leftovers;
 mod liveness;
 mod peer_quorum;
@@ -205,13 +206,20 @@ async fn run_member(
     let _virtual_ip = virtual_ip::start(&routing)?;
     node.supervise(
         "shutdown requests",
-        shutdown::forward_repeated_requests(repeated_shutdown, agent.events()),
+        shutdown::forward_repeated_requests(repeated_shutdown.clone(), agent.events()),
     );
-    node.supervise("SIGUSR2", replace::watch(replacement, Arc::clone(context)));
+    let health = Arc::clone(&features.health);
+    node.supervise(
+        "SIGUSR2",
+        replace::watch(replacement, own_context(), health),
+    );
     let mismatch = identity::wait_for_mismatch(raft, context, binding.raft_id);
     let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;
     frontend.clients.shut_down().await;
     callbacks.stop().await;
+    if let (Ok(()), Some(server)) = (&end, &node.server) {
+        shutdown::archive_last_wal(server, raft, repeated_shutdown).await;
+    }
     end
 }
 

@@ -8,8 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
+use pgha_health::{HealthMonitor, drift};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::hand_over_leadership;
+use pgha_node::operations::local_operations::record_event;
 use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
@@ -31,10 +33,10 @@ pub(super) fn listen_for_sigusr2() -> anyhow::Result<Signal> {
 
 /// Replaces this sidecar on each request. If that is not possible, the sidecar stays as it is and
 /// logs the reason.
-pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
+pub(super) async fn watch(mut requests: Signal, context: Arc<Context>, health: Arc<HealthMonitor>) {
     while requests.recv().await.is_some() {
         tracing::info!("received SIGUSR2: restarting the sidecar with the installed binary");
-        if let Err(why) = replace_process(&context).await {
+        if let Err(why) = replace_process(&context, &health).await {
             let why = format!("{why:#}");
             tracing::error!(
                 why,
@@ -44,7 +46,7 @@ pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
     }
 }
 
-async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
+async fn replace_process(context: &Arc<Context>, health: &HealthMonitor) -> anyhow::Result<()> {
     let joined = context
         .node
         .joined()
@@ -56,6 +58,7 @@ async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
     if was_primary {
         // Check the other voters before the handover as well: the next primary needs their support.
         wait_for_peer_quorum(joined, me).await?;
+        check_unlogged_tables(context, health).await?;
         hand_over(context, joined).await?;
     }
     await_replica(joined, was_primary).await?;
@@ -67,6 +70,18 @@ async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
         "this member has just become primary"
     );
     restart::reexec()
+}
+
+/// Nobody has agreed to lose their rows: a package upgrade sends the signal too.
+async fn check_unlogged_tables(context: &Context, health: &HealthMonitor) -> anyhow::Result<()> {
+    let loss = drift::unlogged_tables(health, true).await;
+    let Some(loss) = loss.context("could not check the unlogged tables")? else {
+        return Ok(());
+    };
+    let why = format!("{loss}; run `pgha-ctl switchover` first, or make them logged");
+    let text = format!("did not restart the sidecar on the primary, because {why}");
+    record_event(&context.node, "unlogged", &text).await;
+    bail!(why)
 }
 
 /// The epoch in which this member is the primary.

@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow};
 use pgha_core::Mono;
 use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Event};
+use pgha_node::postgres::LocalPostgres;
 use pgha_proxy::Gate;
 use pgha_raft::{RaftFailure, RaftNode};
 use sd_notify::NotifyState;
@@ -98,6 +99,23 @@ pub(super) async fn run_until_exit(
     agent.abort();
     let _ended = tokio::time::timeout(AGENT_EXIT_TIMEOUT, agent).await;
     outcome
+}
+
+/// Archives what PostgreSQL left, unless the shutdown request is repeated.
+pub(super) async fn archive_last_wal(
+    server: &LocalPostgres,
+    raft: &RaftNode,
+    mut repeats: watch::Receiver<u64>,
+) {
+    let state = Arc::clone(&raft.state().borrow().state);
+    repeats.mark_unchanged();
+    let archived = tokio::select! {
+        archived = server.archive_after_shutdown(&state) => archived,
+        Ok(()) = repeats.changed() => Err(anyhow!("the archive may lack the last commits: interrupted")),
+    };
+    if let Err(error) = archived {
+        tracing::error!("{error:#}; keep this member's data, and start it again to archive them");
+    }
 }
 
 /// Waits until a requested shutdown has stalled. While it advances, systemd is asked to wait too.

@@ -3,6 +3,7 @@ postgres:
   tag: 15
   replicas: 7
   clusterName: mysystem_cluster
+  hba: [hostssl app app 10.0.0.0/8 scram-sha-256, host all intern all reject]
   db: {name: shop.shop, user: wide, password: "p'a\"$(s)s: #"}
   parameters:
     max_connections: 200
@@ -14,7 +15,7 @@ postgres:
   scripts: {10-tables.sql: "CREATE TABLE t (i int);\n"}
   resources: {limits: {memory: 4Gi}}
   env: [{name: PGHA_LOG_LEVEL, value: debug}]
-settings: {max_lag_on_failover: 1048576, postgres.hba.10-app: hostssl app app 10.0.0.0/8 scram-sha-256}
+settings: {max_lag_on_failover: 1048576}
 tls: {issuerRef: {name: letsencrypt, kind: ClusterIssuer}, dnsNames: [db.example.com], http: true}
 service: {type: LoadBalancer, port: 6432, annotations: {example.com/zone: a}, spec: {loadBalancerSourceRanges: [10.0.0.0/8]}}
 pooler: {enabled: true, port: 6433, mode: session, size: 5}

@@ -4,12 +4,11 @@ use jiff::Timestamp;
 use pgha_core::drill::DrillReport;
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::{MemberReport, Role};
-use pgha_core::settings::SyncMode;
 use pgha_core::steps::View;
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::lag::{lag_of, primary_wal_end};
-use pgha_node::status::{commits_alone, sync_status, write_obstacle};
+use pgha_node::status::{expects_standbys, sync_status, write_obstacle};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{Sample, gauge, labelled};
@@ -77,7 +76,7 @@ fn expectations(view: &View<'_>, me: &MemberName) -> [MetricFamily; 4] {
         gauge(
             "pgha_sync_expected",
             "1 if commits are meant to wait for a synchronous standby.",
-            (state.settings.sync_mode != SyncMode::Async && !commits_alone(state)).into(),
+            expects_standbys(state).into(),
         ),
     ]
 }

@@ -17,7 +17,6 @@ use super::WebUi;
 use super::checks::CheckSummary;
 use super::findings::{UiFinding, collect_findings, meaning};
 use super::lag::LagHistory;
-use crate::http::settings::redact;
 
 /// The newest changes of primary; `pgha-ctl history` has all.
 const CHANGES_MAX: usize = 50;
@@ -55,6 +54,7 @@ impl WebUi {
         status
     }
 
+    /// The request has no sender, so the values are redacted.
     async fn settings(&self) -> Option<SettingsReply> {
         let reply = self
             .service
@@ -66,7 +66,6 @@ impl WebUi {
                 .get(key)
                 .is_some_and(|it| is_set_by_formation(key, it))
         });
-        redact(&mut settings.values);
         Some(settings)
     }
 

@@ -1,13 +1,16 @@
 //! The `Admin` gRPC service for `pgha-ctl`. Any member answers; the Raft leader makes the changes.
 
+pub(super) mod deferred;
 mod quorum;
 mod settings;
+pub(super) mod source_rules;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::{Epoch, Level, MemberName};
+use pgha_core::{Epoch, Level, MemberName, redact};
 use pgha_health::doctor;
+use pgha_node::access::Sender;
 use pgha_node::context::Context;
 use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_node::operations::{commit, explain};
@@ -128,6 +131,9 @@ impl Admin for AdminService {
     ) -> RpcResult<v1::SettingsReply> {
         let joined = self.context.node.require_joined()?;
         let mut reply = settings::settings(joined);
+        if !Sender::of(&request).may_see_secrets() {
+            redact::all(&mut reply.values);
+        }
         if request.into_inner().sizes {
             reply.sizes = settings::sizes(&self.context, joined).await;
         }
@@ -202,7 +208,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverQuorumRequest>,
     ) -> RpcResult<v1::RecoverQuorumReply> {
-        let by = access::Sender::of(&request).audit_name(&request.get_ref().by);
+        let by = Sender::of(&request).audit_name(&request.get_ref().by);
         let reply = quorum::recover(
             &self.context,
             self.context.node.require_joined()?,

@@ -25,7 +25,7 @@ use pgha_proto::v1::maintain_request::What;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::preflight;
 
@@ -49,6 +49,9 @@ pub(super) async fn run_local(
     request: &v1::MaintainRequest,
 ) -> RpcResult<ProgressStream> {
     let (node, what) = (&context.node, request.what());
+    if let (What::ArchiveWal, Some(server)) = (what, &node.server) {
+        return Ok(archive_wal(Arc::clone(server), joined));
+    }
     let record = plan(&node.config.name, request)?;
     let server = match check(node, joined, &record, what).await {
         Ok(server) => server,
@@ -92,6 +95,26 @@ pub(super) async fn run_local(
     Ok(progress_response(receiver))
 }
 
+/// This completes a stop, and is no operation of its own.
+fn archive_wal(server: Arc<LocalPostgres>, joined: &Joined) -> Response<ProgressStream> {
+    let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
+    let state = Arc::clone(&joined.raft.state().borrow().state);
+    tokio::spawn(async move {
+        let (kind, text) = match server.archive_after_shutdown(&state).await {
+            Ok(()) => (Kind::Done, String::new()),
+            Err(error) => {
+                let name = &server.config.name;
+                let text = format!(
+                    "PostgreSQL is stopped, but on {name} {error:#}; {name} keeps trying: see `pgha-ctl doctor`"
+                );
+                (Kind::Failed, text)
+            }
+        };
+        send_outcome(&sender, kind, text).await;
+    });
+    progress_response(receiver)
+}
+
 fn plan(name: &MemberName, request: &v1::MaintainRequest) -> Result<Record, Status> {
     let requested = requested(&request.by);
     let (kind, title) = match request.what() {
@@ -102,7 +125,7 @@ fn plan(name: &MemberName, request: &v1::MaintainRequest) -> Result<Record, Stat
         What::Checkpoint => ("checkpoint", "checkpoint"),
         What::Verify => ("verify", "scrub"),
         What::AcceptSorting => ("accept_sorting", "acceptance of the collation mismatch"),
-        What::Unspecified => {
+        What::ArchiveWal | What::Unspecified => {
             return Err(Status::invalid_argument(
                 "this member does not recognize the requested operation",
             ));

@@ -155,11 +155,13 @@ impl Operate for OperateService {
         settled(self, request).await
     }
 
-    async fn events(&self, _request: Request<v1::EventsRequest>) -> RpcResult<v1::EventsReply> {
-        let joined = self.context.node.require_joined()?;
-        Ok(Response::new(v1::EventsReply {
-            events: events::all(joined),
-        }))
+    async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<v1::EventsReply> {
+        let mut events = events::all(self.context.node.require_joined()?);
+        if !Sender::of(&request).may_see_secrets() {
+            let settings = events.iter_mut().filter_map(|it| it.settings.as_mut());
+            settings.for_each(v1::ChangedSettings::redact);
+        }
+        Ok(Response::new(v1::EventsReply { events }))
     }
 
     async fn operations(

@@ -29,6 +29,7 @@ pub(super) async fn obstacle(
         What::Reload
         | What::Checkpoint
         | What::Verify
+        | What::ArchiveWal
         | What::AcceptSorting
         | What::Unspecified => None,
     }

@@ -11,13 +11,15 @@ use pgha_node::context::Node;
 use pgha_node::operations::commit::commit_own;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::archive::{
-    has_conflict, last_archived, record_first_timeline, record_timeline, suspend,
+    has_conflict, last_archived, record_end_of_primary, record_first_timeline, record_timeline,
+    suspend,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answer::REFUSED;
 use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
 use crate::repository::archive::{Archive, Listing};
+use crate::repository::foreign_backups;
 use crate::repository::owner_file::{Branch, FILE, OwnerRecord};
 use crate::{Backups, now, primary_state, sql};
 
@@ -84,6 +86,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
         });
         match archiving {
             Archiving::On(timeline) => record_timeline(&backups.config.directory, timeline),
+            Archiving::NotPrimary => record_end_of_primary(&backups.config.directory),
             _ => suspend(&backups.config.directory),
         };
         backups.set_archiving(archiving);
@@ -142,6 +145,9 @@ async fn poll(
         Next::Keep => {}
         Next::TakeOver => (record.question, record.answer) = (None, None),
     }
+    if found.is_none() {
+        record.last_foreign_backup = foreign_backups::find_last(backups).await?;
+    }
     let listing = archive.list().await?;
     let former = (next == Next::TakeOver).then_some(record.timeline);
     let mut contents = contents(server, &archive, &listing, timeline, former).await?;
@@ -190,6 +196,7 @@ async fn poll(
     };
     backups.state().record_error = error;
     backups.state().keeps_other_history = record.keeps_other_history;
+    backups.state().last_foreign_backup = record.last_foreign_backup;
     *owner = Owner::default();
     if contents.highest < start && state.timeline_min < Some(start) {
         commit_own(node, Change::SkipToTimeline(start))

@@ -59,6 +59,8 @@ pub struct Probe {
     pub is_replay_blocked: bool,
     /// On a primary: identifies the oldest transaction whose commit waits for standbys.
     pub waiting_commit: Option<i64>,
+    /// `synchronous_standby_names` is not what pgha has written, as after `ALTER SYSTEM`.
+    pub overrides_standbys: bool,
     /// The physical slots that hold an `xmin`, and that nothing streams from.
     pub idle_xmin_slots: Vec<String>,
 }
@@ -84,6 +86,8 @@ pub struct UserSlot {
     pub lost: bool,
     /// It was invalidated while this member was a replica, so it is only an unusable copy.
     pub lost_in_recovery: bool,
+    /// Its creation has not finished, and may still fail.
+    pub is_being_created: bool,
     /// PostgreSQL 17 and later: it is to be kept on replicas too.
     pub failover: bool,
     /// PostgreSQL itself synchronizes the slot from the primary.

@@ -31,6 +31,8 @@ pub struct Synchronized {
     pub(in crate::decide) loaded_at: Mono,
     /// A reload is in progress or has failed, so the set in effect is unknown.
     pub(in crate::decide) is_changing: bool,
+    /// See [`crate::report::Standbys::is_overridden`].
+    pub(in crate::decide) is_overridden: bool,
     /// Whether backends wait at all: PostgreSQL started with a set, or its checkpointer has
     /// reloaded one since.
     pub(in crate::decide) waits: bool,
@@ -95,6 +97,14 @@ impl Synchronized {
         self.written = None;
     }
 
+    /// Records that PostgreSQL runs with an unknown set, which counts as the empty one. pgha's own
+    /// has to be loaded again, by the checkpointer too.
+    fn record_override(&mut self, now: Mono) {
+        let at = self.loaded.last().map_or(i64::MIN, |loaded| loaded.at);
+        self.record_reload(SyncSet::empty(), at, false, now);
+        (self.is_changing, self.is_overridden) = (true, true);
+    }
+
     /// Records that the walsenders of these standbys are being restarted.
     pub fn record_reconnect(&mut self, standbys: &[MemberName], now: Mono) {
         let kept = standbys.iter().filter(|name| self.caught_up.contains(name));
@@ -151,6 +161,9 @@ impl Synchronized {
     /// Records a probe of the primary. While its own contact is interrupted, no standby loses its
     /// caught-up status.
     pub(super) fn record_probe(&mut self, probe: &Probe, lease: &LeaseView, latency: Duration) {
+        if probe.overrides_standbys && !(self.is_changing && self.is_overridden) {
+            self.record_override(probe.at);
+        }
         let is_interrupted = lease.is_interrupted(probe.at);
         let was_blocked = self.wait.has_waiter() && self.lacks_standbys();
         self.record_wait(probe, lease, latency);
@@ -167,7 +180,9 @@ impl Synchronized {
         }
         let least = self.recent_lsns.front().map_or(Lsn::ZERO, |(_, end)| *end);
         for sender in &probe.senders {
-            if sender.replayed >= least {
+            // A receiver never replays, so it is left out only while a commit waits for that.
+            let is_excused = sender.replayed == Lsn::ZERO && !self.wait.awaits_replay;
+            if sender.replayed >= least || is_excused {
                 self.slow_to_replay.remove(&sender.standby);
             } else if self.wait.awaits_replay {
                 self.slow_to_replay.insert(sender.standby.clone());
@@ -197,6 +212,11 @@ impl Synchronized {
             self.written = Some(probe.received);
         }
         self.applied = acts;
+        if self.is_overridden && !self.is_changing {
+            let (walsenders, checkpointer) = (self.walsenders(probe), self.checkpointer());
+            let is_done = |written| newest.is_done(&walsenders, &checkpointer, written);
+            self.is_overridden = !self.written.is_some_and(is_done);
+        }
         if acts {
             // No walsender can use an older set any more, and they would pile up over months.
             let past = self.loaded.len().saturating_sub(2);
@@ -287,5 +307,37 @@ impl Synchronized {
         let walsenders = self.walsenders(probe);
         let stale = walsenders.iter().filter(|one| *one.set != newest);
         stale.map(|one| one.standby.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_receiver_returns_after_a_commit_has_waited_for_replay() {
+        let mut local = Synchronized::default();
+        for (second, waiting_commit, keeps_up) in
+            [(1, Some(7), true), (2, Some(7), false), (3, None, true)]
+        {
+            let receiver = Sender {
+                standby: "receive".into(),
+                flushed: Lsn(8),
+                ..Sender::default()
+            };
+            let probe = Probe {
+                at: Mono::from_millis(second * 1000),
+                received: Lsn(8),
+                senders: vec![receiver],
+                waiting_commit,
+                ..Probe::default()
+            };
+            local.record_probe(&probe, &LeaseView::default(), Duration::ZERO);
+            assert_eq!(
+                local.caught_up.len(),
+                usize::from(keeps_up),
+                "at {second} s"
+            );
+        }
     }
 }

@@ -138,7 +138,10 @@ pub(super) fn journal_slots(
     decision: &mut Decision,
 ) {
     let mut made = holder.into_iter().flat_map(|report| &report.slots_made);
-    let news = made.find(|made| input.state.slots_made.get(&made.slot) != Some(made));
+    let news = made.find(|made| {
+        let known = input.state.slots_made.get(&made.slot);
+        known != Some(made) || input.state.slots_missing.contains_key(&made.slot)
+    });
     if let Some(made) = news {
         decision.propose(operation(input, "pgha", Change::SlotMade(made.clone())));
     }

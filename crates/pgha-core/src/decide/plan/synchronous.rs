@@ -85,6 +85,10 @@ fn plan_step(
     if state.settings.sync_mode == SyncMode::Async {
         return synchronous.map(|_| SyncStep::Off);
     }
+    let is_promised = synchronous.is_some_and(|it| it.in_force.count() > 0);
+    if standbys.is_overridden && is_promised && state.level >= Level::V0_7 {
+        return Some(SyncStep::Overridden);
+    }
     let newest = state.sync_set();
     if let Some(changing) = synchronous.filter(|s| s.in_force.is_changing()) {
         if standbys.done == Some(changing.index) {

@@ -63,7 +63,7 @@ fn it_follows_a_member_that_was_promoted_meanwhile() {
 }
 
 #[test]
-fn without_a_quorum_it_serves_reads_after_five_minutes() {
+fn without_a_quorum_it_waits_unless_reads_may_be_of_any_age() {
     let mut scene = restarted(Some(Epoch(1)));
     (scene.raft.quorum, scene.raft.leads) = (false, false);
     scene.since.phase = NOW - Duration::from_secs(299);
@@ -74,5 +74,7 @@ fn without_a_quorum_it_serves_reads_after_five_minutes() {
         "`quorum recover` needs it"
     );
     scene.since.phase = NOW - Duration::from_secs(300);
+    assert!(!starts_standby(&scene));
+    scene.state.settings.read_max_age_ms = Some(0);
     assert!(starts_standby(&scene));
 }

@@ -270,9 +270,9 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
 }
 
 #[test]
-fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
+fn a_lost_slot_stays_missing_until_it_is_declared_again() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
-    scene.state.level = Level::V0_5;
+    scene.state.level = Level::V0_7;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let made = SlotMade {
         slot: "changes".to_owned(),
@@ -297,30 +297,46 @@ fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
     };
     let probe = scene.local.probe.as_ref().expect("it answers");
     let finding = slot_finding(&scene.state, probe, Some(&error)).expect("the drop failed");
-    let expected = "could not drop the invalidated slot changes to re-create it: permission denied";
+    let expected = "could not drop the invalidated slot changes: permission denied";
     assert_eq!(finding.text, expected);
     scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
     assert_eq!(kept(&scene), None);
     assert_eq!(scene.own_report().slots_missing, ["changes"]);
     let needed = |scene: &Scene| scene.own_report().evidence.unwrap().needed_slots.len();
+    assert_eq!(needed(&scene), 0, "a switchover has nothing left to lose");
+    scene.apply(Command::SlotMissing {
+        epoch: Epoch(1),
+        slot: made.slot,
+    });
+    assert_eq!(kept(&scene), None);
+    let probe = scene.local.probe.as_ref().expect("it answers");
+    let finding = slot_finding(&scene.state, probe, None).expect("a problem");
+    assert!(finding.text.contains("changes is lost"), "{finding:?}");
+
+    // A slot that somebody creates is recorded once it is complete.
+    for is_being_created in [true, false] {
+        scene.local.probe.as_mut().expect("it answers").user_slots = vec![UserSlot {
+            logical: true,
+            plugin: "pgoutput".to_owned(),
+            is_being_created,
+            ..user_slot("changes", 0x10)
+        }];
+        assert_eq!(scene.own_report().slots_made.is_empty(), is_being_created);
+    }
+
+    scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
+    let declared = scene.state.settings.clone();
+    let mut unset = declared.clone();
+    unset.unset("slots.changes").expect("declared");
+    for settings in [unset, declared] {
+        let change = scene.state.settings.resolved(&settings);
+        scene.apply(Command::ChangeSettings(change));
+    }
+    assert!(kept(&scene).is_some());
     assert_eq!(needed(&scene), 1, "a switchover would lose it again");
     scene.local.slot_error = Some(SlotError {
         slot: None,
         text: String::new(),
     });
     assert_eq!(needed(&scene), 0, "it cannot be created");
-    scene.apply(Command::SlotMissing {
-        epoch: Epoch(1),
-        slot: made.slot,
-    });
-    assert!(kept(&scene).is_some());
-
-    let created = UserSlot {
-        logical: true,
-        ..user_slot("changes", 0x10)
-    };
-    scene.local.probe.as_mut().expect("it answers").user_slots = vec![created];
-    assert_eq!(scene.own_report().slots_made, []);
-    scene.state.epoch = Epoch(2);
-    assert_eq!(scene.own_report().slots_made.len(), 1);
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use pgha_core::redact;
 use pgha_proto::json::outcome::Event;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -62,9 +63,11 @@ pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected
     let mut all = Collected::default();
     let settings = all.ok_or_record("settings", settings::fetch_with_sizes(session).await);
     let events = events::fetch_from(&contact, session).await;
-    let events = all.ok_or_record("events", events).unwrap_or_default();
+    let mut events = all.ok_or_record("events", events).unwrap_or_default();
     // Build the mask first, because PostgreSQL's messages may quote secrets.
     all.mask = Mask::of(settings.as_ref(), &events);
+    let changes = events.iter_mut().filter_map(|it| it.settings.as_mut());
+    changes.for_each(v1::ChangedSettings::redact);
 
     let view = Status::from(contact.status.clone());
     let versions = view.members.iter().map(version);
@@ -80,8 +83,13 @@ pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected
         "replication topology",
         &topology::render(contact.status.clone()),
     );
-    if let Some(settings) = &settings {
-        all.add_json("settings.json", "cluster-wide settings", settings);
+    if let Some(mut settings) = settings {
+        // An admin gets the settings as they are.
+        redact::all(&mut settings.values);
+        for own in &mut settings.own_parameters {
+            redact::all(&mut own.values);
+        }
+        all.add_json("settings.json", "cluster-wide settings", &settings);
     }
     let events: Vec<Event> = events.into_iter().map(Event::from).collect();
     all.add_json("events.json", "operations requested by operators", &events);

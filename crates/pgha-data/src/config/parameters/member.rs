@@ -148,15 +148,11 @@ impl UserParameters {
         (Self(code), Self(others))
     }
 
-    /// The parameters for display to users without an account on the host. Commands are redacted,
-    /// as they may contain secrets.
+    /// The parameters as anyone may see them.
     pub fn redacted(&self) -> BTreeMap<String, String> {
-        let redact = |(name, value): (&str, &str)| {
-            let is_secret = name.ends_with("_command") && !value.is_empty();
-            let value = if is_secret { "<redacted>" } else { value };
-            (name.to_owned(), value.to_owned())
-        };
-        self.iter().map(redact).collect()
+        let mut shown = self.0.clone();
+        pgha_core::redact::all(&mut shown);
+        shown
     }
 }
 
@@ -201,7 +197,12 @@ mod tests {
             ("wal_level", "logical", "pgha-ctl settings set"),
         ] {
             let error = own(&[(name, value)]).unwrap_err().to_string();
-            assert!(error.contains(word) && error.contains(value), "{error}");
+            let shown = if name == "restore_command" {
+                "<redacted>"
+            } else {
+                value
+            };
+            assert!(error.contains(word) && error.contains(shown), "{error}");
         }
     }
 

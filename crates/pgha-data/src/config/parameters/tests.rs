@@ -117,7 +117,10 @@ fn error_is_one_line_with_name_value_and_hint() {
         (
             "archive_command",
             "cp",
-            ["archive_command = \"cp\"", "each member's configuration"],
+            [
+                "archive_command = \"<redacted>\"",
+                "each member's configuration",
+            ],
         ),
         ("Port", "1", ["port = \"1\"", "set postgres.listen"]),
         (

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pgha_core::Mono;
-use pgha_core::decide::Tree;
+use pgha_core::decide::{Probe, Tree};
 use pgha_core::free_space::FreeSpace;
 use pgha_data::clear_rewound;
 use pgha_guard::clock;
@@ -36,6 +36,7 @@ impl Agent {
                     self.remove_rewind_marker();
                 }
                 self.refusal = None;
+                self.log_override(&probe);
                 probe.restart_pending = self.restart_pending.keys().cloned().collect();
                 self.filter_senders(&mut probe);
                 self.times.record_probe(&probe);
@@ -82,6 +83,24 @@ impl Agent {
                 tracing::error!("the data directory has disappeared: stopping PostgreSQL");
                 self.local.record_data_removed();
             }
+        }
+    }
+
+    /// Tells the operator why their `synchronous_standby_names` does not last.
+    fn log_override(&self, probe: &Probe) {
+        let was_seen = self
+            .local
+            .probe
+            .as_ref()
+            .is_some_and(|it| it.overrides_standbys);
+        if probe.overrides_standbys && !probe.in_recovery && !was_seen {
+            let node = Arc::clone(&self.context.node);
+            let text = format!(
+                "synchronous_standby_names was changed on {}, and is reset: use sync.mode and the \
+                 related settings instead",
+                self.me.name
+            );
+            tokio::spawn(async move { record_event(&node, "standby_names_reset", &text).await });
         }
     }
 

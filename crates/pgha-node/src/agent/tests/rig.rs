@@ -163,7 +163,7 @@ async fn agent(dir: &TempDir) -> Agent {
     let context = Context::new(
         config,
         Mono::ZERO,
-        Arc::new(Access::open()),
+        Arc::new(Access::without_secret(true)),
         formation,
         None,
         ports.stats(),

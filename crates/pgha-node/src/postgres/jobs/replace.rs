@@ -7,6 +7,7 @@ use pgha_core::decide::{JobDone, may_rewind_unsaved};
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{Epoch, Lsn, MemberName};
+use pgha_data::existing::keep_rules_of_plain_source;
 use pgha_data::files::{blocking_io, remove_durably};
 use pgha_data::swap::COPIED_FILE;
 use pgha_data::{ControlData, own_config, restored, shadow_directory};
@@ -96,6 +97,10 @@ pub(super) async fn clone(
         wait_with_progress(running, from, "copied", context).await?;
     }
     remove_durably(&server.layout.data_dir.join(COPIED_FILE))?;
+    if context.state.source.is_some() {
+        let by_address = context.state.settings.client_addresses;
+        blocking_io(|| keep_rules_of_plain_source(&server.layout.data_dir, by_address))?;
+    }
     blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.
     let applied = context.applied.borrow().clone();

@@ -20,9 +20,11 @@ pub(in crate::services::admin) async fn resolve(
     let changed = current.changed(&request.values, &request.unset);
     let mut changed = changed.map_err(refused)?;
     let names_mode = request.values.contains_key("sync.mode");
-    if !names_mode && request.unset.iter().any(|key| key == "sync.mode") {
+    let resets_mode = request.unset.iter().any(|key| key == "sync.mode");
+    if !names_mode && resets_mode {
         changed.sync_mode = default_sync_mode(current);
     }
+    changed.returns_to_strict &= !names_mode && !resets_mode;
     // The default mode never blocks commits, so it is no reason to refuse other settings. `status`
     // and `doctor` report if commits wait for no standby.
     let is_default_mode = !names_mode && changed.sync_mode == default_sync_mode(current);
