@@ -119,7 +119,11 @@ pub(super) async fn agreed_settings(
 ) -> anyhow::Result<Settings> {
     let mut first: Option<(&String, Settings)> = None;
     for name in names {
-        let known: Settings = cluster.ctl_of(name)?.json(&["settings", "show"]).await?;
+        let mut known: Settings = cluster.ctl_of(name)?.json(&["settings", "show"]).await?;
+        // This default is not stored, and each member shows and applies that of its version.
+        if let Some(age) = known.values.get_mut("read.max_age").filter(|it| *it == "0") {
+            "30s".clone_into(age);
+        }
         check_parameters_applied(cluster, name, &known).await?;
         let (other, expected) = first.get_or_insert_with(|| (name, known.clone()));
         anyhow::ensure!(
