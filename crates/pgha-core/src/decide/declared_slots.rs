@@ -107,8 +107,8 @@ pub(super) fn unannounced_losses(input: &Input<'_>) -> Vec<String> {
     names.filter(is_unannounced).cloned().collect()
 }
 
-/// The declared logical slots on this primary of which the cluster does not know, whoever created
-/// them.
+/// The declared logical slots on this primary that the cluster has not recorded, including those
+/// that a user created.
 pub(super) fn created(input: &Input<'_>) -> Vec<SlotMade> {
     let state = input.state;
     let is_new = |slot: &&UserSlot| {
@@ -437,7 +437,7 @@ fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: 
                         && needed.bytes_behind(probe.replayed) <= SLOT_LAG_MAX
                 })
         }
-        // A copy of a lost slot would retain WAL and catalog rows for ever.
+        // A copy of a lost slot would retain WAL and catalog rows permanently.
         Some(Some(DeclaredSlot::Logical { .. })) => {
             !copies
                 || input.state.slots_missing.contains_key(&slot.name)
