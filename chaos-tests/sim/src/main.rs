@@ -42,6 +42,9 @@ struct Arguments {
     /// Stop after so many failed seeds.
     #[arg(long, default_value_t = 10)]
     failures: usize,
+    /// Print a digest of each seed's actions. A change that keeps the behavior keeps the digests.
+    #[arg(long, conflicts_with = "seed")]
+    digests: bool,
     /// Break this rule on purpose.
     #[arg(long, value_parser = parse_mutant)]
     mutant: Option<Mutant>,
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
         mutant: arguments.mutant,
         tracing: arguments.seed.is_some(),
         only: arguments.only.map(|only| only.into_iter().collect()),
+        digests: arguments.digests,
     };
     if let Some(seed) = arguments.seed {
         return run_one_seed(seed, &options);
@@ -158,6 +162,9 @@ fn play(script: &Path) -> Result<String, Box<dyn std::error::Error>> {
 }
 
 fn print_summary(summary: &Summary, seconds: f64) {
+    for (seed, digest) in &summary.digests {
+        println!("digest {seed} {digest:016x}");
+    }
     print!("{}", coverage::table(summary));
     #[allow(clippy::cast_precision_loss)]
     let rate = summary.runs as f64 / seconds;

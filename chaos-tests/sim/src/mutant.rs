@@ -109,7 +109,7 @@ pub enum Mutant {
     AsyncPublishedAsSync,
     /// The end of the latest recovery is published for earlier restarts too.
     RecoveryEndReused,
-    /// The members do not report their links, as below feature level 11.
+    /// The members do not report their links.
     LinksUnreported,
 }
 

@@ -25,6 +25,8 @@ pub struct Outcome {
     pub counts: BTreeMap<String, u64>,
     /// The planned faults.
     pub plan: Vec<PlannedFault>,
+    /// See [`Options::digests`].
+    pub digest: Option<u64>,
 }
 
 /// The cluster shape for a seed: usually three members, otherwise five, two with a witness, or one.
@@ -60,12 +62,14 @@ pub fn run_with(seed: u64, options: &Options) -> Outcome {
     #[allow(clippy::cast_precision_loss)]
     let seconds = simulation.world.now as f64 / 1e9;
     let plan = simulation.world.plan.clone();
+    let digest = simulation.digest();
     let (failure, counts) = simulation.finish();
     Outcome {
         seed,
         failure: failure.map(|failure| (failure, seconds)),
         counts,
         plan,
+        digest,
     }
 }
 
@@ -105,6 +109,8 @@ impl Summary {
     /// Adds the outcome of a run.
     pub fn add(&mut self, outcome: Outcome) {
         self.runs += 1;
+        self.digests
+            .extend(outcome.digest.map(|digest| (outcome.seed, digest)));
         for (what, count) in outcome.counts {
             *self.runs_with.entry(what.clone()).or_default() += 1;
             *self.counts.entry(what).or_default() += count;

@@ -128,8 +128,16 @@ fn shrunk_run_reproduces_the_failure() {
 #[test]
 fn a_seed_determines_everything() {
     // Ten consecutive seeds cover every cluster shape.
+    let options = Options {
+        digests: true,
+        ..Options::default()
+    };
     for seed in 0..10 {
-        let (first, second) = (run(seed, None, false), run(seed, None, false));
+        let (first, second) = (run_with(seed, &options), run_with(seed, &options));
+        assert!(
+            first.digest.is_some() && first.digest == second.digest,
+            "seed {seed}"
+        );
         assert_eq!(first.counts, second.counts, "seed {seed}");
     }
 }

@@ -51,9 +51,6 @@ impl Sites {
             of_node,
             rng,
         };
-        for node in &mut sites.simulation.world.nodes {
-            node.supported_level = Level::KNOWN;
-        }
         sites.run(3);
         let mut order = Vec::from_iter(1..sites.of_node.len());
         order.shuffle(&mut sites.rng);

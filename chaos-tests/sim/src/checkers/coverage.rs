@@ -157,7 +157,6 @@ const REQUIRED_OUTCOMES: [&str; 104] = [
     "ruled out member asks for a place",
     "sidecar waits for what is left over",
     "settings resolved",
-    "settings resolved for older programs",
     "slot of an absent member moved",
     "settled before all was replayed",
     "store ruled out at a start",
@@ -184,6 +183,8 @@ const REQUIRED_OUTCOMES: [&str; 104] = [
 /// The results of many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
+    /// The digest of each seed, if those were asked for.
+    pub digests: BTreeMap<u64, u64>,
     /// The number of runs.
     pub runs: u64,
     /// How often each outcome occurred.

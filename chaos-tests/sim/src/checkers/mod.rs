@@ -27,6 +27,7 @@ pub mod simulation;
 mod writes;
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash};
 
 use pgha_core::invariant::{self, Violation};
 
@@ -47,6 +48,8 @@ struct Checkers {
     failure: Option<Failure>,
     /// How often each outcome occurred.
     counts: BTreeMap<String, u64>,
+    /// Covers each action with its member and time, if that was asked for.
+    digest: Option<DefaultHasher>,
     /// The number of further events at the current instant.
     events_at_instant: u32,
     writes: Vec<AcknowledgedWrite>,
@@ -69,6 +72,9 @@ impl Observer for Checkers {
         match what {
             Observation::Outcome(what) => self.count(what),
             Observation::Acted(node, action) => {
+                if let Some(digest) = &mut self.digest {
+                    (world.now, node, format!("{action:?}")).hash(digest);
+                }
                 self.note_start(world, node, action);
                 self.check_action(world, node, action);
             }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pgha_core::decide::{StopMode, Tree};
 use pgha_core::settings::SyncMode;
 use pgha_core::{MemberKind, invariant};
 
@@ -25,6 +26,9 @@ const LINKS_OBSERVATION: Nanos = 7 * SECOND;
 const IN_FLIGHT: Nanos = SECOND / 10;
 /// Starts, rewinds and clones excuse no more than this, or they could repeat forever.
 const RECOVERY_MAX: Nanos = 30 * SECOND;
+
+/// The manual's time after which a fast shutdown without progress becomes an immediate one.
+const FAST_STOP_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// The state of the check.
 #[derive(Default)]
@@ -64,7 +68,7 @@ impl Checkers {
         if let Some(core) = core.filter(|_| !has_committed) {
             let (waited, excused) = &mut progress.waited;
             *waited += elapsed;
-            if core.iter().any(|node| is_recovering(world, *node)) {
+            if core.iter().any(|node| is_recovering(world, *node)) || is_stop_pending(world) {
                 *excused = (*excused + elapsed).min(RECOVERY_MAX);
             }
             let waited = *waited - *excused;
@@ -240,4 +244,21 @@ fn is_recovering(world: &World, node: usize) -> bool {
         || n.postgres.as_ref().is_some_and(|it| it.stopping.is_some());
     let needs_clone = n.disk.marker || (n.kind == MemberKind::Data && n.disk.data.is_none());
     is_starting(world, node) || is_stopping || needs_clone
+}
+
+/// Whether a primary's fast shutdown hangs, and pgha has not given it up yet.
+fn is_stop_pending(world: &World) -> bool {
+    world.nodes.iter().any(|node| {
+        let sidecar = node
+            .sidecar
+            .as_ref()
+            .filter(|it| matches!(it.local.tree, Tree::Primary { .. }));
+        let requested = sidecar.and_then(|it| it.local.stopping);
+        node.postgres
+            .as_ref()
+            .is_some_and(|it| it.hangs_in_shutdown)
+            && requested.is_some_and(|(mode, at)| {
+                mode == StopMode::Fast && node.now(world.now) < at + FAST_STOP_ALLOWANCE
+            })
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 use std::rc::Rc;
 
 use crate::checkers::Checkers;
@@ -29,6 +30,7 @@ impl Simulation {
     /// Creates a run that is fully determined by `seed`.
     pub fn new(seed: u64, shape: Shape, options: &Options) -> Self {
         let checkers = Rc::<RefCell<Checkers>>::default();
+        checkers.borrow_mut().digest = options.digests.then(DefaultHasher::new);
         let world = World::new(seed, shape, options, checkers.clone());
         Self { world, checkers }
     }
@@ -101,6 +103,11 @@ impl Simulation {
 
     fn checkers(&self) -> RefMut<'_, Checkers> {
         self.checkers.borrow_mut()
+    }
+
+    /// See [`Options::digests`].
+    pub fn digest(&self) -> Option<u64> {
+        self.checkers().digest.as_ref().map(Hasher::finish)
     }
 
     /// Whether anything went wrong.

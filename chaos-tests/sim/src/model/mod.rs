@@ -77,6 +77,8 @@ pub struct Options {
     pub tracing: bool,
     /// The faults to inject, by index in the plan; `None` means all.
     pub only: Option<BTreeSet<usize>>,
+    /// Compute a digest of the members' actions.
+    pub digests: bool,
 }
 
 /// A run in progress.

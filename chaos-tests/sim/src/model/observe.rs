@@ -360,11 +360,15 @@ impl World {
         let reading = report.as_ref().and_then(|report| report.reading);
         let arrives = replay_progress(&input);
         self.update_read_admission(node, reading, arrives);
+        let hides_links = self.is_mutant(Mutant::LinksUnreported);
         let n = &mut self.nodes[node];
         let (Some(mut report), Some(sidecar)) = (report, &mut n.sidecar) else {
             return;
         };
         report.applied_index = n.disk.applied as u64;
+        if hides_links {
+            report.links = Default::default();
+        }
         if sidecar
             .last_report
             .as_ref()

@@ -3,7 +3,6 @@
 
 use pgha_core::{Command, Level};
 
-use crate::faults::profile::Mode;
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
@@ -12,27 +11,16 @@ use crate::time::SECOND;
 
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
-/// The feature levels of all releases, and of the next one.
-const RELEASED: [Level; 8] = [
-    Level::V0_1,
-    Level::V0_2,
-    Level::V0_3,
-    Level::V0_4,
-    Level::V0_5,
-    Level::V0_6,
-    Level::V0_7,
-    NEWEST,
-];
+/// The feature levels of the binaries that may run together: the last release, this one and the next.
+const SUPPORTED: [Level; 3] = [Level::V0_6, Level::KNOWN, NEWEST];
 
 /// The initial feature level of each node. Not drawn at random, so that the rest of the seed stays
 /// the same.
 pub(crate) fn levels_for_seed(seed: u64, count: usize) -> Vec<Level> {
-    let mixed = |node: usize, releases| RELEASED[(node + (seed / 12) as usize) % releases];
     let knows = |node: usize| match seed / 3 % 4 {
-        0 => Level::KNOWN,
-        1 => Level::V0_1,
-        2 => mixed(node, 2),
-        _ => mixed(node, RELEASED.len() - 1),
+        0 | 1 => Level::KNOWN,
+        2 => Level::V0_6,
+        _ => SUPPORTED[(node + (seed / 12) as usize) % SUPPORTED.len()],
     };
     (0..count).map(knows).collect()
 }
@@ -54,15 +42,10 @@ impl World {
             return;
         }
         let knows = self.nodes[node].supported_level;
-        // P22 needs feature level 11, which an older binary would hold back.
-        let oldest = match self.profile.mode {
-            Mode::Safety => self.truth.level,
-            Mode::Liveness | Mode::Links => self.truth.level.max(Level::V0_6),
-        };
-        let back = RELEASED.into_iter().rfind(|level| *level < knows);
+        let back = SUPPORTED.into_iter().rfind(|level| *level < knows);
         if self.healed.is_some() || self.chance(30) {
             self.install(node, NEWEST);
-        } else if let Some(back) = back.filter(|back| *back >= oldest)
+        } else if let Some(back) = back.filter(|back| *back >= self.truth.level)
             && self.chance(20)
         {
             self.install(node, back);

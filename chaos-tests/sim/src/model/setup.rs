@@ -47,6 +47,7 @@ impl World {
             mutant,
             tracing,
             only,
+            ..
         } = options;
         let profile = mutant.and_then(Mutant::exposing_profile);
         let profile = profile.unwrap_or_else(|| mode.profile(seed));
@@ -63,14 +64,10 @@ impl World {
             .zip(rollout::levels_for_seed(seed, shape.data + shape.witnesses))
         {
             let profile = &world.profile;
-            node.supported_level = if *mutant == Some(Mutant::LinksUnreported) {
-                Level::V0_5
-            } else if profile.mode != Mode::Safety {
+            node.supported_level = if profile.mode != Mode::Safety {
                 Level::KNOWN
             } else if profile.user_workloads || profile.upgrades {
                 rollout::NEWEST
-            } else if profile.synchronous {
-                knows.max(Level::V0_2)
             } else {
                 knows
             };
@@ -154,6 +151,7 @@ impl World {
         self.raft.generation = self.truth.generation;
         self.form();
         self.raft.log.push(Entry::Command(create));
+        self.raise_first_level();
         for node in 0..self.nodes.len() {
             // Formation is not part of the model: every member has stored the first entries.
             self.nodes[node].disk.stored = self.raft.log.len();
@@ -164,11 +162,23 @@ impl World {
         self.queue.push(50 * MS, Event::Clients);
     }
 
-    /// Gives one member pre-existing data and another a standby of it, if all binaries support
-    /// adoption. Avoids the first member by name, which would run initdb.
+    /// Begins at the highest feature level that all binaries support.
+    fn raise_first_level(&mut self) {
+        let levels = self.nodes.iter().map(|node| node.supported_level);
+        let raise = Command::RaiseLevel {
+            expected: self.truth.level,
+            level: levels.fold(Level::KNOWN, Level::min),
+            members: self.truth.voting_members(),
+        };
+        if self.truth.apply(3, &raise).is_ok() {
+            self.raft.log.push(Entry::Command(raise));
+        }
+    }
+
+    /// Gives one member pre-existing data and another a standby of it. Avoids the first member by
+    /// name, which would run initdb.
     fn seed_existing_data(&mut self) -> Option<Adopted> {
-        if !self.all_support(Level::V0_2)
-            || self.transcript.is_some()
+        if self.transcript.is_some()
             || self.profile.mode == Mode::Links
             || !self.seed.is_multiple_of(2)
         {
@@ -189,7 +199,7 @@ impl World {
         standby.flushed = standby.end();
         standby.was_primary = false;
         data.clean = true;
-        let is_standby = self.seed % 16 == 4 && self.all_support(Level::V0_6);
+        let is_standby = self.seed % 16 == 4;
         if is_standby {
             data.was_primary = false;
             self.count("began as a standby cluster");
@@ -212,10 +222,6 @@ impl World {
             timeline: ADOPTED_TIMELINE,
             is_standby,
         })
-    }
-
-    fn all_support(&self, level: Level) -> bool {
-        self.nodes.iter().all(|node| node.supported_level >= level)
     }
 
     fn initial_settings(&self) -> Settings {
@@ -248,7 +254,7 @@ impl World {
             10 | 12 => &["a", "b", "a", "a", "c"],
             _ => &[],
         };
-        if self.transcript.is_none() && self.all_support(Level::V0_2) {
+        if self.transcript.is_none() {
             for (member, site) in members.values_mut().zip(sites.iter().cycle()) {
                 (*site).clone_into(&mut member.tags.site);
             }
@@ -290,7 +296,7 @@ fn new_node(index: usize, witness: bool, drift_factor: i64, rng: &mut StdRng) ->
         } else {
             MemberKind::Data
         },
-        supported_level: Level::V0_1,
+        supported_level: Level::KNOWN,
         downgraded: false,
         clock: Clock::new(0, reading, rate),
         up: true,

@@ -191,8 +191,6 @@ enum Directive {
     KeepFromLeading(MemberRef),
     /// Prints each standby's upstream.
     Streams,
-    /// Rolls out the newest binary to every member, replacing release 0.1.0.
-    Rollout,
     /// Starts an upgrade to the next major version, with this member as the subscriber.
     MajorUpgrade(MemberRef),
     /// Rolls back to the former major version.

@@ -73,7 +73,7 @@ impl ScriptRunner {
             Directive::Rollback => {
                 let upgrade = self.simulation.world.truth.upgrade.as_ref();
                 let index = upgrade.ok_or("no change of version is under way")?.index;
-                let rows = self.simulation.world.row_check(RowCheck::DEFAULT);
+                let rows = Some(RowCheck::DEFAULT);
                 return Ok(self.propose(|_, _| {
                     operation_command(Change::Upgrade(UpgradeStep::Rollback {
                         index,

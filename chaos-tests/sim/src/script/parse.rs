@@ -131,7 +131,6 @@ fn parse_directive(words: &[&str]) -> Option<Directive> {
         ["stream", who, "from", from] => Directive::StreamFrom(own(who), own(from)),
         ["keep", who, "from", "leading"] => Directive::KeepFromLeading(own(who)),
         ["streams"] => Directive::Streams,
-        ["upgrade"] => Directive::Rollout,
         ["change", "version", "on", who] => Directive::MajorUpgrade(own(who)),
         ["go", "back"] => Directive::Rollback,
         _ => return None,

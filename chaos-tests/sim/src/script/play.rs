@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use pgha_core::MemberKind;
 use pgha_core::decide::JobKind;
-use pgha_core::{Level, MemberKind};
 
 use crate::checkers::simulation::Simulation;
 use crate::faults::fault::Heal;
@@ -72,15 +72,6 @@ impl ScriptRunner {
             }
             Directive::Heal => self.simulation.world.heal_all(),
             Directive::Writes => return Ok(vec![self.describe_writes()]),
-            Directive::Rollout => {
-                for node in &mut self.simulation.world.nodes {
-                    node.supported_level = Level::KNOWN;
-                    if let Some(sidecar) = &mut node.sidecar {
-                        sidecar.me.knows = Level::KNOWN;
-                    }
-                }
-                self.run(2 * SECOND);
-            }
             Directive::Streams => return Ok(self.describe_streams()),
             Directive::Slots => {
                 let node = &self.simulation.world.nodes[self.resolve(&"primary".to_owned())?];

@@ -94,9 +94,7 @@ impl World {
         for n in &mut self.nodes {
             n.disk_hangs = n.disk_stalls;
             let postgres = n.postgres.as_ref();
-            has_hang |= n.disk_hangs
-                || n.data_disk_stalls
-                || postgres.is_some_and(|it| it.hung || it.hangs_in_shutdown);
+            has_hang |= n.disk_hangs || n.data_disk_stalls || postgres.is_some_and(|it| it.hung);
         }
         if let Some(lasting) = &mut self.lasting {
             (lasting.has_hang, lasting.is_shutdown) = (has_hang, is_shutdown);

@@ -20,7 +20,7 @@ use crate::faults::fault::Fault;
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
-use crate::model::operator::operations::{as_operation, operation_command};
+use crate::model::operator::operations::operation_command;
 use crate::model::wal::RecordKind;
 use crate::time::{MS, Nanos, SECOND};
 
@@ -125,15 +125,13 @@ impl World {
         let index = self.rng.random_range(0..self.nodes.len());
         let target = self.nodes[index].name.clone();
         let any = self.chance(30);
-        let level = self.nodes[leader].disk.state.level;
-        let to_command = |change| as_operation(change).into_command(level);
         let command = match fault {
-            Fault::Switchover => to_command(Change::Switchover {
+            Fault::Switchover => operation_command(Change::Switchover {
                 epoch: self.truth.epoch,
                 to: (!any).then_some(target),
                 deadline_ms: self.rng.random_range(500..20_000),
             }),
-            Fault::OperatorFailover => to_command(Change::Failover(Box::new(Revoke {
+            Fault::OperatorFailover => operation_command(Change::Failover(Box::new(Revoke {
                 expected: self.truth.epoch,
                 cause: Cause::OperatorFailover {
                     target,
@@ -173,7 +171,6 @@ impl World {
             }
         };
         let mut set = BTreeMap::from([(key.to_owned(), value)]);
-        let knows = self.nodes[leader].supported_level;
         let mut state = self.nodes[leader].disk.state.clone();
         if state.level >= Level::V0_7 && state.settings.version % 4 == 1 {
             let large = state.epoch.to_string().repeat(ENTRY_BYTES_MAX / 2);
@@ -181,21 +178,11 @@ impl World {
         }
         // Another change may have been committed first.
         state.settings.version -= u64::from(self.chance(20)).min(state.settings.version);
-        if knows < Level::V0_2 {
-            return Some(Command::SetSettings {
-                expected_version: state.settings.version,
-                set,
-                unset: Vec::new(),
-            });
-        }
         let changed = state.settings.changed(&set, &[]).ok()?;
         let command = state.settings.change_to(&changed, state.level).ok()?;
-        self.count(match &command {
-            Command::ChangeSettings(_) => "settings resolved",
-            _ => "settings resolved for older programs",
-        });
+        self.count("settings resolved");
         Some(match command {
-            Command::ChangeSettings(change) if state.level >= Level::V0_2 => {
+            Command::ChangeSettings(change) => {
                 operation_command(Change::Settings(Box::new(change)))
             }
             other => other,

@@ -1,8 +1,8 @@
-//! Operations with a record, as members accept them from feature level 10 on.
+//! Operations with a record.
 
 use pgha_core::operation::{Change, Maintenance, Record, Transition, Update};
 use pgha_core::steps::{Requested, RollingRestart, View};
-use pgha_core::{Command, Level, MemberKind};
+use pgha_core::{Command, MemberKind};
 
 use crate::faults::fault::OPERATOR;
 use crate::kinds::Kind;
@@ -27,8 +27,7 @@ impl World {
     }
 
     pub(super) fn recording_leader(&self) -> Option<usize> {
-        let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
-        leader.filter(|leader| self.nodes[*leader].disk.state.level >= Level::V0_5)
+        self.raft.leader.filter(|leader| self.has_quorum(*leader))
     }
 
     /// Gives an operator's command its record. Half of the switchovers stay without one and skip

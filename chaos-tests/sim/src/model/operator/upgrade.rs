@@ -2,7 +2,7 @@
 
 use pgha_core::major_upgrade::{AcceptedDifferences, RowCheck, Stage, UpgradeStep};
 use pgha_core::operation::Change;
-use pgha_core::{Level, MemberKind, MemberName};
+use pgha_core::{MemberKind, MemberName};
 use rand::RngExt;
 
 use crate::model::World;
@@ -27,12 +27,12 @@ impl World {
                     10..25 => UpgradeStep::Stay { index, why },
                     25..40 => UpgradeStep::Rollback {
                         index,
-                        rows: self.row_check(RowCheck::SKIP),
+                        rows: Some(RowCheck::SKIP),
                         accepted: AcceptedDifferences::default(),
                     },
                     40..75 => UpgradeStep::Rollback {
                         index,
-                        rows: self.row_check(RowCheck::DEFAULT),
+                        rows: Some(RowCheck::DEFAULT),
                         accepted: AcceptedDifferences::default(),
                     },
                     _ => return,
@@ -51,18 +51,11 @@ impl World {
             to: from + 1,
             subscriber,
             in_place,
-            rows: self.row_check(RowCheck::DEFAULT).filter(|_| !in_place),
+            rows: (!in_place).then_some(RowCheck::DEFAULT),
             rehearsal: false,
-            deferred: self.transcript.is_none()
-                && self.seed % 5 == 1
-                && self.truth.level >= Level::V0_6,
+            deferred: self.transcript.is_none() && self.seed % 5 == 1,
             accepted: AcceptedDifferences::default(),
         }
-    }
-
-    /// A comparison is requested only if all members understand that.
-    pub(crate) fn row_check(&self, rows: RowCheck) -> Option<RowCheck> {
-        (self.truth.level >= Level::V0_4).then_some(rows)
     }
 
     /// The change by which an operator accepts the serving version after the last fault. An upgrade
