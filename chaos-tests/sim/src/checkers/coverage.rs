@@ -74,7 +74,7 @@ const RARE_OUTCOMES: [(&str, u64); 4] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 104] = [
+const REQUIRED_OUTCOMES: [&str; 103] = [
     "command in parts",
     "WAL receiver does not stop",
     "commits discarded",
