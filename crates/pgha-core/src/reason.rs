@@ -4,8 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Level;
-
 /// How much a reason matters to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -244,31 +242,6 @@ impl Reason {
             | Self::Hung => Severity::Problem,
         }
     }
-
-    /// The lowest feature level at which reports may carry the reason.
-    pub const fn level(self) -> Level {
-        match self {
-            Self::VersionTooOld
-            | Self::AwaitsStandbys
-            | Self::StandbysMissing
-            | Self::StandbyCluster
-            | Self::WaitingToClone
-            | Self::Removed
-            | Self::NotAdmitted
-            | Self::StoppedByOperator
-            | Self::RestartOrdered
-            | Self::TakesSlots
-            | Self::SortsDifferently
-            | Self::DamagedPages
-            | Self::Suspended
-            | Self::ApplyDelay
-            | Self::SourceUnavailable
-            | Self::Paused => Level::V0_2,
-            Self::VersionChanges => Level::V0_3,
-            Self::Restoring | Self::DivergedWaiting => Level::V0_5,
-            _ => Level::V0_1,
-        }
-    }
 }
 
 impl fmt::Display for Reason {
@@ -288,15 +261,5 @@ mod tests {
             let is_step = reason.severity() == Severity::Normal;
             assert!(is_step || reason.sentence().contains(": "), "{reason}");
         }
-    }
-
-    /// A new reason without a level of its own would make release 0.1.0 refuse the reports that
-    /// carry it.
-    #[test]
-    fn first_level_has_only_the_reasons_of_the_first_release() {
-        let first = Reason::ALL
-            .iter()
-            .filter(|reason| reason.level().is_first());
-        assert_eq!(first.count(), 37);
     }
 }

@@ -52,7 +52,7 @@ pub struct MemberReport {
     /// The highest feature level that its binary supports.
     #[serde(default)]
     pub knows: Level,
-    /// Its pgha version. Release 0.1.0 leaves it empty.
+    /// Its pgha version.
     #[serde(default)]
     pub version: String,
     /// Where it is reached.
@@ -82,8 +82,7 @@ pub struct MemberReport {
     pub received: Option<Lsn>,
     /// The replay LSN. On a primary, the current LSN.
     pub replayed: Option<Lsn>,
-    /// A streaming replica's replay lag in bytes, from both positions at the same instant. Absent
-    /// from release 0.1.0.
+    /// A streaming replica's replay lag in bytes, from both positions at the same instant.
     #[serde(default)]
     pub lag: Option<u64>,
     /// The replica has just started and is still catching up, so its lag is not worth showing.
@@ -138,12 +137,12 @@ pub struct MemberReport {
     pub lost_commits: Option<(Epoch, u64)>,
     /// It was asked to stop.
     pub shutting_down: bool,
-    /// Whether its replica may serve reads. Absent from release 0.1.0.
+    /// Whether its replica may serve reads.
     #[serde(default, deserialize_with = "known_word")]
     pub reading: Option<ReadStatus>,
     /// PostgreSQL parameters that wait for a restart.
     pub restart_pending: Vec<String>,
-    /// The parameters that wait for a restart, with their values. Absent from release 0.1.0.
+    /// The parameters that wait for a restart, with their values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restart_values: BTreeMap<String, PendingValue>,
     /// PostgreSQL parameters from its local configuration, which override the cluster's. Commands
@@ -165,13 +164,9 @@ pub struct MemberReport {
     /// A replica: the member that it streams from.
     #[serde(default)]
     pub upstream: Option<MemberName>,
-    /// The members that it has no steady contact with. Empty below feature level 10.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub unreached: BTreeSet<MemberName>,
-    /// Its connections to the other members. Absent below feature level 11.
+    /// Its connections to the other members.
     #[serde(default, deserialize_with = "known_word")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub links: Option<Links>,
+    pub links: Links,
     /// The member is cloning, or waiting for its turn to.
     #[serde(default)]
     pub wants_clone: bool,
@@ -233,13 +228,9 @@ pub struct MemberReport {
     /// A requested operation is in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
-    /// Absent before release 0.5.0.
-    #[serde(
-        default,
-        deserialize_with = "known_word",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub evidence: Option<OperationEvidence>,
+    /// The facts by which the steps of operations begin and end.
+    #[serde(default, deserialize_with = "known_word")]
+    pub evidence: OperationEvidence,
     /// The most recent operations on its local PostgreSQL, oldest first.
     #[serde(rename = "own_orders", default, skip_serializing_if = "Vec::is_empty")]
     pub local_operations: Vec<LocalOperation>,
@@ -272,14 +263,6 @@ where
 }
 
 impl MemberReport {
-    /// Removes what members at `level` cannot parse. Release 0.1.0 rejects a whole report over one
-    /// unknown reason.
-    #[must_use]
-    pub fn readable_at(mut self, level: Level) -> Self {
-        self.reason = self.reason.filter(|reason| reason.level() <= level);
-        self
-    }
-
     /// Whether the member reports that it has no data to become primary with. False while it is
     /// still inspecting its data.
     #[must_use]
@@ -294,14 +277,12 @@ impl MemberReport {
 
     /// See [`OperationEvidence::expects_restart`].
     pub fn expects_restart(&self) -> bool {
-        self.evidence.as_ref().is_some_and(|it| it.expects_restart)
+        self.evidence.expects_restart
     }
 
     /// See [`OperationEvidence::has_restored_data`].
     pub fn has_restored_data(&self) -> bool {
-        self.evidence
-            .as_ref()
-            .is_some_and(|it| it.has_restored_data)
+        self.evidence.has_restored_data
     }
 
     /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should
@@ -333,7 +314,7 @@ impl MemberReport {
 
     /// Whether its test connections to this port of `name` fail.
     pub fn cannot_connect(&self, name: &MemberName, port: Port) -> bool {
-        self.links.as_ref().is_some_and(|it| it.fails(name, port))
+        self.links.fails(name, port)
     }
 
     /// Whether its PostgreSQL runs as a primary that has opened, even if it is suspended now.
@@ -367,9 +348,9 @@ impl MemberReport {
         })
     }
 
-    /// The first of `slots` that its promotion would lose. Releases before 0.5.0 do not report that.
+    /// The first of `slots` that its promotion would lose.
     pub fn missing_slot<'a>(&self, slots: &'a BTreeSet<String>) -> Option<&'a String> {
-        let usable = &self.evidence.as_ref()?.usable_slots;
+        let usable = &self.evidence.usable_slots;
         slots.iter().find(|slot| !usable.contains(*slot))
     }
 
@@ -440,8 +421,7 @@ impl MemberReport {
             secrets: Vec::new(),
             clones_from: None,
             upstream: None,
-            unreached: BTreeSet::new(),
-            links: None,
+            links: Links::default(),
             wants_clone: false,
             wants_restart: false,
             clone_turn: None,
@@ -460,7 +440,7 @@ impl MemberReport {
             health: HealthReport::default(),
             shadow: None,
             is_busy: false,
-            evidence: None,
+            evidence: OperationEvidence::default(),
             local_operations: Vec::new(),
             facts: Facts::default(),
         }
@@ -501,16 +481,5 @@ mod tests {
             ..report(Reason::Starting)
         };
         assert_eq!(read, expected);
-    }
-
-    #[test]
-    fn a_reason_that_older_members_do_not_know_is_not_sent_to_them() {
-        let at = |reason, level| report(reason).readable_at(level).reason;
-        assert_eq!(at(Reason::VersionTooOld, Level::V0_1), None);
-        assert_eq!(
-            at(Reason::VersionTooOld, Level::KNOWN),
-            Some(Reason::VersionTooOld)
-        );
-        assert_eq!(at(Reason::Starting, Level::V0_1), Some(Reason::Starting));
     }
 }

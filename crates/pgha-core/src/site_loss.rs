@@ -47,12 +47,7 @@ fn predict_around(
     center: &MemberReport,
 ) -> SiteLoss {
     let state = view.state;
-    let is_linked = |it: &MemberReport| {
-        center
-            .links
-            .as_ref()
-            .is_none_or(|links| links.is_mutual(&it.name))
-    };
+    let is_linked = |it: &MemberReport| center.links.is_mutual(&it.name);
     if !state.has_quorum_without(site, voters, |id| {
         view.reports
             .iter()

@@ -157,9 +157,7 @@ impl Checkers {
 /// Whether the Raft leader knows that the member of `report` has lost half of the cluster, that its
 /// PostgreSQL is out of reach, or that it could not commit as primary.
 fn has_bad_links(world: &World, leader: &Sidecar, report: &MemberReport) -> bool {
-    let Some(links) = &report.links else {
-        return false;
-    };
+    let links = &report.links;
     let view = &leader.raft.view;
     !view
         .quorums

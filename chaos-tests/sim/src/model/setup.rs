@@ -162,8 +162,12 @@ impl World {
         self.queue.push(50 * MS, Event::Clients);
     }
 
-    /// Begins at the highest feature level that all binaries support.
+    /// Begins at the highest feature level that all binaries support. In a few runs the Raft leader
+    /// has to raise it, as in the store of an old release.
     fn raise_first_level(&mut self) {
+        if self.transcript.is_none() && self.seed % 16 == 11 {
+            return;
+        }
         let levels = self.nodes.iter().map(|node| node.supported_level);
         let raise = Command::RaiseLevel {
             expected: self.truth.level,

@@ -189,8 +189,7 @@ impl Member for MemberService {
                 let current = Arc::clone(&published.borrow_and_update());
                 let json = match current.report.clone() {
                     Some(report) if current.sequence != sent_sequence => {
-                        let level = state.borrow().state.level;
-                        serde_json::to_vec(&report.readable_at(level)).unwrap_or_default()
+                        serde_json::to_vec(&report).unwrap_or_default()
                     }
                     _ => Vec::new(),
                 };

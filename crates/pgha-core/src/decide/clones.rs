@@ -9,7 +9,7 @@ use super::synchronous::is_waiting_for_standbys;
 use super::{Decision, Input, JobKind};
 use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
-use crate::{Level, Lsn, MemberName, Reason, StartKind};
+use crate::{Lsn, MemberName, Reason, StartKind};
 
 /// How long a member keeps a new turn while it stops PostgreSQL, and then re-inspects its data or
 /// starts again.
@@ -81,7 +81,7 @@ pub(super) fn request_turn(
     decision.why.wants_clone = true;
     let has = primary.clone_turn.as_ref() == Some(&input.me.name);
     let is_new = |record| is_new_cluster(record, primary.received);
-    if has || input.state.level < Level::V0_2 || input.state.primary().is_some_and(is_new) {
+    if has || input.state.primary().is_some_and(is_new) {
         return true;
     }
     let now = primary.clone_turn.as_ref();

@@ -11,7 +11,7 @@ use crate::journal::Cause;
 use crate::report::{CommitStall, Finding, MemberReport, MemberState, Offer, OfferKind, Role};
 use crate::settings::{SyncMode, waits_for_replicas};
 use crate::state::PrimaryRecord;
-use crate::{Level, MemberName, Reason};
+use crate::{MemberName, Reason};
 
 /// Time for a report to reach the primary through another member.
 const RELAY_MARGIN: Duration = Duration::from_millis(500);
@@ -126,11 +126,7 @@ fn can_change_standbys(input: &Input<'_>) -> bool {
 }
 
 fn is_heard(input: &Input<'_>) -> bool {
-    let hears = |it: &MemberReport| {
-        it.links
-            .as_ref()
-            .is_none_or(|it| !it.silent.contains(&input.me.name))
-    };
+    let hears = |it: &MemberReport| !it.links.silent.contains(&input.me.name);
     input.raft.leads
         || input
             .raft
@@ -143,9 +139,6 @@ fn is_heard(input: &Input<'_>) -> bool {
 /// Whether the last standbys may be dropped, after which no failover is possible. That takes a quorum
 /// which is not shutting down. It overlaps the quorum behind any offer, so no offer is missed.
 pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
-    if input.state.level < Level::V0_6 {
-        return true;
-    }
     let local = input.local;
     // After an outage, the standbys and their offers may be on their way.
     if local.lease.is_interrupted(input.now) {

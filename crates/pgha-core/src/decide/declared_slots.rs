@@ -7,7 +7,7 @@ use super::{Action, Decision, Input, Probe, SlotError, UserSlot, slot_copies};
 use crate::operation::SlotMade;
 use crate::report::{Finding, MemberReport, SlotReport};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool};
-use crate::{ClusterState, Level, Source};
+use crate::{ClusterState, Source};
 
 /// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
 const SLOT_LAG_MAX: u64 = 16 << 20;
@@ -97,7 +97,7 @@ fn is_lost(state: &ClusterState, probe: &Probe, name: &str) -> bool {
 /// The lost slots of which the cluster does not know in this epoch.
 pub(super) fn unannounced_losses(input: &Input<'_>) -> Vec<String> {
     let state = input.state;
-    let Some(probe) = primary_probe(input).filter(|_| state.level >= Level::V0_5) else {
+    let Some(probe) = primary_probe(input) else {
         return Vec::new();
     };
     let is_unannounced = |name: &&String| {
@@ -408,7 +408,7 @@ fn is_copy(slot: &UserSlot, primary: &MemberReport, declared: &DeclaredSlot) -> 
 /// slot counts as one of them.
 fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: bool) -> bool {
     // The slots of its members show that the primary has listed its slots.
-    let is_listed = input.state.level >= Level::V0_6 && !primary.slots.is_empty();
+    let is_listed = !primary.slots.is_empty();
     let implied = (Source::is_slot(&slot.name) && !slot.logical && is_listed).then(|| {
         let exists = primary.declared.iter().any(|it| it.name == slot.name);
         exists.then_some(DeclaredSlot::Physical)

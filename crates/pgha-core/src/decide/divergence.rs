@@ -7,14 +7,14 @@ use crate::discarded::describe;
 use crate::lineage::WalRange;
 use crate::report::{MemberState, Role};
 use crate::settings::{OnDivergence, SyncMode};
-use crate::{ClusterState, Level, Reason};
+use crate::{ClusterState, Reason};
 
 /// Returns true while the data must not be replaced. PostgreSQL runs without an upstream, so that
 /// the data can be inspected.
 pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
     let waits = match state.settings.on_divergence {
-        OnDivergence::Auto => state.source.is_some() && state.level >= Level::V0_5,
+        OnDivergence::Auto => state.source.is_some(),
         OnDivergence::Rewind => false,
         OnDivergence::Wait => true,
     };

@@ -7,7 +7,7 @@ use super::{Decision, Input, Rationale, ReceivedReport, Tree, commits};
 use crate::downtime::{Basis, LastWritable};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::MemberState;
-use crate::{Epoch, Level, MemberName, Mono};
+use crate::{Epoch, MemberName, Mono};
 
 /// A PostgreSQL that has not answered or flushed for this long acknowledges no commits either.
 const STALL_MIN: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ pub(super) fn report(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         // Each change of a report wakes every member.
         last.at = Mono::ZERO;
     }
-    (input.state.level >= Level::V0_5).then_some(last)
+    Some(last)
 }
 
 /// Since when this member cannot acknowledge commits of `epoch`. `None` while it can.

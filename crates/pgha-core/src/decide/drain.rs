@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::local::StopMode;
 use super::{Decision, Input, Local, stop};
-use crate::{Level, Mono};
+use crate::Mono;
 
 /// How long a planned stop waits for running transactions before it disconnects them.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,6 @@ pub(super) fn wait_for_other_shutdowns(input: &Input<'_>, decision: &mut Decisio
     let until = local.draining_since.unwrap_or(input.now) + LINGER;
     let waits = input.now < until
         && local.stopping.is_none()
-        && input.state.level >= Level::V0_6
         && set.count() > 0
         && set.lists(&input.me.name)
         && !set.names().iter().any(stays)

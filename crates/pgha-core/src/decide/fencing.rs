@@ -8,7 +8,7 @@ use crate::journal::Cause;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
 use crate::state::{PrimaryRecord, Revoked};
-use crate::{Epoch, Level, Phase, Reason, StartKind};
+use crate::{Epoch, Phase, Reason, StartKind};
 
 /// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is
 /// sent without the end of WAL, as there is no primary meanwhile.
@@ -163,9 +163,7 @@ pub(super) fn has_opened_late(input: &Input<'_>, revoked: &Revoked) -> bool {
         input.local.gate_open == Some(previous.epoch)
             || synchronous::is_waiting_for_standbys(input, previous)
     };
-    input.state.level >= Level::V0_4
-        && matches!(revoked.cause, Cause::Expired { .. })
-        && revoked.previous.as_ref().is_some_and(serves)
+    matches!(revoked.cause, Cause::Expired { .. }) && revoked.previous.as_ref().is_some_and(serves)
 }
 
 fn close_gate(input: &Input<'_>, decision: &mut Decision) {

@@ -10,7 +10,7 @@ use super::{Action, Decision, Input, Local, is_mine, preparation, shadows, stop,
 use crate::major_upgrade::ShadowState;
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
-use crate::{Level, MemberName, Mono, Reason};
+use crate::{MemberName, Mono, Reason};
 
 /// How long a handover that cannot be refused waits for copies of the declared slots.
 const SLOT_COPY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,13 +58,9 @@ pub(super) fn hand_over(
     true
 }
 
-/// When the primary gives up a handover for which it has not begun to stop. A Raft leader of an
-/// earlier release would abort it regardless of progress.
+/// When the primary gives up a handover for which it has not begun to stop.
 fn deadline(input: &Input<'_>, handover: &Handover) -> Mono {
-    let since = match input.state.level >= Level::V0_5 {
-        true => input.since.handover.max(input.local.shutdown_progress_at),
-        false => input.since.handover,
-    };
+    let since = input.since.handover.max(input.local.shutdown_progress_at);
     since + Duration::from_millis(handover.deadline_ms)
 }
 

@@ -1,6 +1,6 @@
 //! The inputs of a decision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::RaftView;
@@ -16,9 +16,6 @@ use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonc
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// An fsync of the Raft store is overdue if it takes this much longer than those of the others.
 const STORE_STALL_MIN: Duration = Duration::from_secs(1);
-/// Members notice within this time of each other that one has failed or returned. A difference that
-/// lasts longer is a broken link.
-const CONTACT_MARGIN: Duration = Duration::from_secs(1);
 
 /// Everything that [`super::decide`] sees.
 #[derive(Clone, Debug)]
@@ -72,31 +69,6 @@ impl<'a> Input<'a> {
     pub(super) fn live_report(&self, name: &MemberName) -> Option<&'a MemberReport> {
         let received = self.peers.get(name)?;
         received.is_alive(self.now).then_some(&received.report)
-    }
-
-    /// The other members that have been silent for so long that every member can have noticed.
-    pub(super) fn surely_unreached(&self) -> BTreeSet<MemberName> {
-        self.unreached(CONTACT_MARGIN + self.local.latency, Duration::ZERO)
-    }
-
-    /// The other members that are silent, or returned so recently that some may not have noticed.
-    pub(super) fn recently_unreached(&self) -> BTreeSet<MemberName> {
-        self.unreached(Duration::ZERO, CONTACT_MARGIN + self.local.latency)
-    }
-
-    /// The other members that have counted as dead for `dead_for`, or have been in contact for less
-    /// than `back_for`. Empty below feature level 10, at which members begin to report them.
-    fn unreached(&self, dead_for: Duration, back_for: Duration) -> BTreeSet<MemberName> {
-        let is_unreached = |name: &&MemberName| {
-            let peer = self.peers.get(*name);
-            let last = peer.map_or(self.since.phase, |it| it.at);
-            self.state.level >= Level::V0_5
-                && **name != self.me.name
-                && (self.now >= last + LIVENESS_TIMEOUT + dead_for
-                    || peer.is_some_and(|it| self.now.since(it.since) < back_for))
-        };
-        let members = self.state.members.keys();
-        members.filter(is_unreached).cloned().collect()
     }
 
     /// See [`crate::health::HealthReport::store_stalls`].

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::{Decision, Input};
-use crate::Level;
 use crate::report::Links;
 use crate::state::Phase;
 
@@ -21,10 +20,7 @@ pub fn link_test_interval(members: usize) -> Duration {
 }
 
 /// This member's links, without its own offer.
-pub(super) fn report(input: &Input<'_>) -> Option<Links> {
-    if input.state.level < Level::V0_6 {
-        return None;
-    }
+pub(super) fn report(input: &Input<'_>) -> Links {
     let (me, mut links) = (&input.me.name, Links::default());
     let mut relayed = None;
     for name in input.state.members.keys().filter(|name| *name != me) {
@@ -32,26 +28,21 @@ pub(super) fn report(input: &Input<'_>) -> Option<Links> {
             links.silent.insert(name.clone());
             continue;
         };
-        if let Some(theirs) = &report.links {
-            links
-                .one_way
-                .extend(theirs.silent.contains(me).then(|| name.clone()));
-            relayed = relayed.max(theirs.offer.as_ref());
+        if report.links.silent.contains(me) {
+            links.one_way.insert(name.clone());
         }
+        relayed = relayed.max(report.links.offer.as_ref());
     }
     links.relayed = relayed.cloned();
     let failures = input.local.failed_connections.iter();
     let recent = failures.filter(|(_, at)| input.now < **at + FAILURE_MEMORY + input.local.latency);
     links.failing = recent.map(|(port, _)| port.clone()).collect();
-    Some(links)
+    links
 }
 
 /// Asks for test connections while commits may be blocked, and wakes when the report changes.
 pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
     let (state, me) = (input.state, &input.me.name);
-    if state.level < Level::V0_6 {
-        return;
-    }
     for peer in input.peers.values() {
         decision.wake(input.now, peer.at + state.settings.lease().lease() / 2);
     }

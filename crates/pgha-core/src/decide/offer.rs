@@ -10,7 +10,7 @@ use crate::{Lsn, Member, MemberName};
 
 /// The offer of this member, whose report is otherwise `own`.
 pub(super) fn own(input: &Input<'_>, own: &MemberReport) -> Option<Offer> {
-    let (state, links) = (input.state, own.links.as_ref()?);
+    let (state, links) = (input.state, &own.links);
     let record = state.primary().filter(|it| it.node != own.name)?;
     let is_eligible = state.members.get(&own.name)?.no_failover_reason().is_none();
     if !is_eligible || !stays(own) || !is_replica(own) || !own.is_healthy() {
@@ -66,10 +66,7 @@ pub(super) fn offers_in<'a>(
     report: &'a MemberReport,
 ) -> impl Iterator<Item = &'a Offer> + use<'a> {
     let epoch = input.state.epoch;
-    let offers = report
-        .links
-        .iter()
-        .flat_map(|it| it.offer.iter().chain(&it.relayed));
+    let offers = report.links.offer.iter().chain(&report.links.relayed);
     offers.filter(move |it| it.epoch == epoch)
 }
 

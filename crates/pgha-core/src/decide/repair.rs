@@ -7,12 +7,12 @@ use std::time::Duration;
 use super::handover::wait_for_slot_copies;
 use super::reports::Reports;
 use super::{Action, Decision, Input};
+use crate::Command;
 use crate::journal::{Cause, JournalEntry};
 use crate::operation::{Change, Operation};
 use crate::report::{MemberReport, MemberState};
 use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;
-use crate::{Command, Level};
 
 /// A handover that fails interrupts writes, and most likely fails again.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
@@ -27,7 +27,7 @@ pub(super) fn hand_over(
     decision: &mut Decision,
 ) {
     let state = input.state;
-    let may = !state.paused && state.handover.is_none() && state.level >= Level::V0_2;
+    let may = !state.paused && state.handover.is_none();
     let Some(corruption) = holder.integrity.corruption.filter(|_| may) else {
         return;
     };

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::{Action, Decision, Input};
-use crate::Level;
 use crate::report::{MemberReport, Role};
 use crate::settings::SyncMode;
 use crate::state::{Phase, PrimaryRecord};
@@ -33,7 +32,7 @@ pub(super) fn resolve(input: &Input<'_>, decision: &mut Decision) {
 
 fn is_needed_by(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let (state, local, me) = (input.state, input.local, &input.me.name);
-    if state.settings.sync_mode == SyncMode::Async || input.state.level < Level::V0_6 {
+    if state.settings.sync_mode == SyncMode::Async {
         return false;
     }
     let primary = input.fresh(&record.node);

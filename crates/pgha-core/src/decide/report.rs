@@ -44,7 +44,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
             postgres_version: local.postgres_version.clone(),
             ..Facts::default()
         },
-        evidence: Some(evidence(input)),
+        evidence: evidence(input),
         free_space: local.free_space,
         integrity: local.integrity.clone(),
         readiness: match local.binary_replaced {
@@ -112,7 +112,6 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
             .as_ref()
             .filter(|_| local.detached_since.is_none())
             .map(|upstream| upstream.node.clone()),
-        unreached: input.recently_unreached(),
         wants_clone: why.wants_clone,
         wants_restart: why.wants_restart,
         clone_turn: clones::current_turn(input),
@@ -125,10 +124,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         source: standby_cluster::source_report(input),
         links: links::report(input),
     };
-    let offer = offer::own(input, &report);
-    if let Some(links) = &mut report.links {
-        links.offer = offer;
-    }
+    report.links.offer = offer::own(input, &report);
     Some(report)
 }
 

@@ -9,7 +9,7 @@ use crate::report::Standbys;
 use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;
 use crate::sync::may_open;
-use crate::{Level, MemberName, StartKind};
+use crate::{MemberName, StartKind};
 
 /// A walsender that may still use an older set this long after a change is restarted, because a
 /// changed count is not visible in its status.
@@ -79,7 +79,7 @@ pub(super) fn is_waiting_for_standbys(input: &Input<'_>, record: &PrimaryRecord)
 pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     let probe = input.local.probe.as_ref()?;
     let serves = matches!(input.local.tree, Tree::Primary { .. }) && !probe.in_recovery;
-    if !serves || !input.state.supports_synchronous() {
+    if !serves {
         return None;
     }
     let local = &input.local.synchronous;
@@ -96,7 +96,7 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
         as_of: input.state.synchronous.as_ref().map(|it| it.index),
         done: done.map(|synchronous| synchronous.index),
         caught_up: standbys_to_wait_for(input, probe),
-        connected: (input.state.level >= Level::V0_5).then(|| local.connected(probe)),
+        connected: local.connected(probe),
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
         synchronous_commit: local.synchronous_commit.clone(),
         routed_ms: routed_ms(input).filter(|_| is_open),

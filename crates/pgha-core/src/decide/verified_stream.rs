@@ -4,14 +4,12 @@
 //! PostgreSQL exits: a stopped standby can be promoted manually to the same timeline number.
 
 use super::{Action, Decision, Input, Local};
+use crate::TimelineId;
 use crate::lineage::{Fork, Position};
-use crate::{Level, TimelineId};
 
-/// Follows an [`Action::Follow`] whose upstream is verified to be on `timeline`. Below feature
-/// level 10, members would demand the fork id from every descendant of that timeline.
+/// Follows an [`Action::Follow`] whose upstream is verified to be on `timeline`.
 pub(super) fn expect(input: &Input<'_>, timeline: TimelineId, decision: &mut Decision) {
-    let fork = input.state.lineage.forks.get(&timeline);
-    if let Some(fork) = fork.filter(|_| input.state.level >= Level::V0_5) {
+    if let Some(fork) = input.state.lineage.forks.get(&timeline) {
         decision.act(Action::ExpectTimeline(timeline, fork.clone()));
     }
 }

@@ -32,9 +32,8 @@ pub struct Standbys {
     /// The standbys that keep up.
     #[serde(rename = "level")]
     pub caught_up: BTreeSet<MemberName>,
-    /// The standbys whose walsender streams. Absent below feature level 10.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub connected: Option<BTreeSet<MemberName>>,
+    /// The standbys whose walsender streams.
+    pub connected: BTreeSet<MemberName>,
     /// How many commits of this epoch it has seen whose wait for standbys was cancelled.
     #[serde(skip_serializing_if = "crate::member::is_zero")]
     pub unconfirmed: u64,

@@ -126,8 +126,7 @@ impl View<'_> {
     pub fn lost_slot<'s>(&self, epoch: Epoch, slots: &'s BTreeSet<String>) -> Option<&'s String> {
         let primary = self.state.primary().filter(|it| it.epoch == epoch)?;
         let report = self.report(&primary.node)?;
-        let runs =
-            report.evidence.as_ref()?.processes == Processes::Primary && report.replayed.is_some();
+        let runs = report.evidence.processes == Processes::Primary && report.replayed.is_some();
         report.missing_slot(slots).filter(|_| runs)
     }
 }

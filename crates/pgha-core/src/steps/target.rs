@@ -127,11 +127,9 @@ impl View<'_> {
 
     /// The declared slots that a change of primary could lose.
     pub fn needed_slots(&self) -> BTreeSet<String> {
-        let evidence = self
-            .primary()
-            .and_then(|name| self.report(name)?.evidence.as_ref());
-        evidence
-            .map(|it| it.needed_slots.clone())
+        let primary = self.primary().and_then(|name| self.report(name));
+        primary
+            .map(|report| report.evidence.needed_slots.clone())
             .unwrap_or_default()
     }
 

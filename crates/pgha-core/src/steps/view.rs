@@ -90,7 +90,7 @@ impl View<'_> {
         version: u64,
     ) -> Result<(&MemberReport, &OperationEvidence), Obstacle> {
         let report = self.reachable(name)?;
-        let evidence = report.evidence.as_ref().filter(|it| it.index >= version);
+        let evidence = (report.evidence.index >= version).then_some(&report.evidence);
         let behind = || {
             Obstacle::new(
                 RefusalCode::Unavailable,

@@ -100,7 +100,7 @@ fn hint(view: &View<'_>, loss: SiteLoss) -> Option<&'static str> {
             if view
                 .reports
                 .iter()
-                .filter_map(|it| it.links.as_ref())
+                .map(|it| &it.links)
                 .any(|it| !it.silent.is_empty()) =>
         {
             "repair the links between the other sites"

@@ -8,7 +8,7 @@ use crate::profile::Readiness;
 use crate::report::{MemberReport, WalPosition};
 use crate::settings::Preferred;
 use crate::state::{Fitness, Revoked};
-use crate::{ClusterState, Epoch, Level, MemberName};
+use crate::{ClusterState, Epoch, MemberName};
 
 /// A report, and whether its member may be promoted.
 #[derive(Clone)]
@@ -169,9 +169,7 @@ fn is_leaving_source(state: &ClusterState) -> bool {
 fn is_same_site(state: &ClusterState, name: &MemberName) -> bool {
     let site = |name| state.members.get(name).map(|member| &member.tags.site);
     let last = state.last_primary.as_ref();
-    // Below this level operators cannot turn the preference off.
-    state.level >= Level::V0_3
-        && state.settings.failover_prefer == Preferred::Site
+    state.settings.failover_prefer == Preferred::Site
         && last.is_some_and(|last| site(&last.node) == site(name))
 }
 

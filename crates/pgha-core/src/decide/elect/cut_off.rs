@@ -36,7 +36,7 @@ pub(super) fn reason(
     reports: &Reports<'_>,
     report: &MemberReport,
 ) -> Option<&'static str> {
-    let (name, links) = (&report.name, report.links.as_ref()?);
+    let (name, links) = (&report.name, &report.links);
     let contacts = input
         .peers
         .iter()

@@ -7,7 +7,7 @@ use super::{Input, Reports};
 use crate::command::Primary;
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::state::Revoked;
-use crate::{Level, StartKind, TimelineId};
+use crate::{StartKind, TimelineId};
 
 /// Timeline ids skipped when a standby cluster is promoted. The former source can fail over this
 /// often before an id collides.
@@ -62,9 +62,7 @@ pub(super) fn entry(
         lost: (promoted && lost.bytes() > 0).then_some(lost),
         steps: steps(input),
         late_opening: late_opening.map(Box::new),
-        has_all_wal: input.state.level >= Level::V0_4
-            && lost.bytes() == 0
-            && is_end_exact(reports, revoked, candidates),
+        has_all_wal: lost.bytes() == 0 && is_end_exact(reports, revoked, candidates),
     }
 }
 

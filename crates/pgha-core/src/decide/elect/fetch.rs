@@ -14,7 +14,7 @@ use crate::decide::{Action, Decision, Input, Upstream, verified_stream};
 use crate::lineage::{Position, Verdict};
 use crate::report::{Fetch, MemberState, Port, Role};
 use crate::state::{Fitness, Revoked};
-use crate::{Level, Lsn, MemberName, Reason, TimelineId};
+use crate::{Lsn, MemberName, Reason, TimelineId};
 
 /// How long an election waits for the WAL. If it cannot proceed without, it retries after a delay
 /// of the same length.
@@ -126,11 +126,8 @@ fn wal_extent(position: &Position) -> (TimelineId, Lsn) {
 /// standby that can prove that it streamed from there.
 fn may_stream(input: &Input<'_>, own: &Position, source: &MemberName, target: &Position) -> bool {
     let (state, lineage) = (input.state, &input.state.lineage);
-    let is_valid = match state.level >= Level::V0_5 {
-        true => state.fitness(source, target) == Fitness::OnHistory,
-        false => lineage.check_promotable(target) == Verdict::OnHistory,
-    };
-    is_valid && lineage.check(own, target.timeline) == Verdict::OnHistory
+    state.fitness(source, target) == Fitness::OnHistory
+        && lineage.check(own, target.timeline) == Verdict::OnHistory
 }
 
 /// An interrupted promotion has no commits after its timeline switch. Fetching only that part would
@@ -169,7 +166,7 @@ pub(in crate::decide) fn fetch_if_requested(
     let Some(position) = position.filter(|position| position.index == revoked.index) else {
         return false;
     };
-    if links::report(input).is_some_and(|it| it.fails(&fetch.from, Port::Postgres)) {
+    if links::report(input).fails(&fetch.from, Port::Postgres) {
         return false;
     }
     let target = &position.position;

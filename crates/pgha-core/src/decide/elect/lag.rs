@@ -6,7 +6,7 @@ use crate::lineage::Position;
 use crate::report::{MemberReport, WalPosition};
 use crate::state::{Fitness, PrimaryRecord, Revoked};
 use crate::sync::{PromotionRefused, SyncReport, may_promote};
-use crate::{Level, Lsn, TimelineId};
+use crate::{Lsn, TimelineId};
 
 /// Why a candidate lacks more than an automatic failover may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +90,6 @@ fn sync_violation(
     candidate: &Candidate<'_>,
 ) -> Option<PromotionRefused> {
     let refusal = refusal_by(input, reports, revoked, candidate, |_| true)?;
-    if input.state.level < Level::V0_6 {
-        return Some(refusal);
-    }
     // A member that is further ahead may be out of reach. The rule holds for any subset of the
     // answers, because the others might have been lost.
     let own = &candidate.wal_position.position;

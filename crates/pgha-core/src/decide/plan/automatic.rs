@@ -72,7 +72,10 @@ fn begin_scheduled(
     if state.operations.conflict(&record).is_some() {
         return None;
     }
-    Update::start(record, Some(change)).into_command(state.level)
+    Some(Command::Track(Box::new(Update::start(
+        record,
+        Some(change),
+    ))))
 }
 
 fn due_change(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {

@@ -1,7 +1,6 @@
 //! Raft housekeeping: moves the Raft leadership to the best place, and raises the feature level.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Reports, TRANSFER_DELAY};
@@ -38,8 +37,8 @@ enum Place {
     SiteWithoutData,
 }
 
-/// Ranks the member of `report`. `unreached` stands in for its links below feature level 11.
-fn rank(state: &ClusterState, report: &MemberReport, unreached: &BTreeSet<MemberName>) -> Rank {
+/// Ranks the member of `report`.
+fn rank(state: &ClusterState, report: &MemberReport) -> Rank {
     let (name, primary) = (&report.name, state.primary().map(|it| &it.node));
     let (site, is_site_aware) = (state.site_of(name), state.is_site_aware());
     let place = match primary {
@@ -56,13 +55,10 @@ fn rank(state: &ClusterState, report: &MemberReport, unreached: &BTreeSet<Member
         }
         Some(_) => Place::Elsewhere,
     };
-    let (silent, lost) = match &report.links {
-        Some(links) => (&links.silent, links.silent.len() + links.one_way.len()),
-        None => (unreached, if is_site_aware { unreached.len() } else { 0 }),
-    };
+    let links = &report.links;
     Rank {
-        reaches_primary: primary.is_none_or(|it| !silent.contains(it)),
-        unreached: Reverse(lost),
+        reaches_primary: primary.is_none_or(|it| !links.silent.contains(it)),
+        unreached: Reverse(links.silent.len() + links.one_way.len()),
         place,
     }
 }
@@ -76,7 +72,7 @@ fn better_leaders<'a>(
     let primary = state.primary().map(|it| &it.node);
     // A Raft leader that was removed has no report, and cannot take its own vote away.
     let own = reports.own.as_ref().filter(|it| !it.shutting_down);
-    let own = own.map(|it| rank(state, it, &input.surely_unreached()));
+    let own = own.map(|it| rank(state, it));
     // The primary may just have failed, which is the worst time for a transfer.
     let is_doubtful = primary.is_some_and(|it| reports.fresh(it).is_none());
     let better = input
@@ -88,14 +84,10 @@ fn better_leaders<'a>(
             let report = reports
                 .fresh(name)
                 .filter(|it| !it.shutting_down && !it.health.store_stalls)?;
-            let other = rank(state, report, &report.unreached);
+            let other = rank(state, report);
             let is_better = match own {
                 None => Some(name) != primary,
-                Some(own) if is_doubtful => {
-                    other.reaches_primary
-                        && !own.reaches_primary
-                        && (report.links.is_some() || !report.grant.silent)
-                }
+                Some(own) if is_doubtful => other.reaches_primary && !own.reaches_primary,
                 Some(own) => other > own,
             };
             is_better.then_some((other, name))
@@ -115,12 +107,11 @@ pub(super) fn transfer_leadership(
     let Some(&(best, _)) = better.first() else {
         return;
     };
-    let (record, has_links) = (input.state.primary(), input.state.level >= Level::V0_6);
+    let record = input.state.primary();
     let holder = record.and_then(|it| reports.fresh(&it.node));
     let commits = holder.is_some_and(|it| it.gate_open.is_some() && it.commit_stall().is_none());
     // Clients may be waiting for a member that this one does not reach.
-    let is_urgent = has_links
-        && !commits
+    let is_urgent = !commits
         && own.is_some_and(|own| {
             best > Rank {
                 place: best.place,
@@ -143,7 +134,7 @@ pub(super) fn transfer_leadership(
         false if is_urgent => tried + TRANSFER_DELAY,
         false => input.since.phase.max(tried) + TRANSFER_DELAY,
     };
-    if has_links && own.is_some() {
+    if own.is_some() {
         due = due.max(since + RANK_MARGIN + input.local.latency);
     }
     if input.now < due {
@@ -171,33 +162,32 @@ fn are_voters_changing(input: &Input<'_>, reports: &Reports<'_>) -> bool {
     input.raft.quorums.are_changing() || has_pending_voters(input.state, &voters, answers)
 }
 
-/// Proposes the highest level that every member supports. An unreachable member may return with its
-/// old binary, so the level waits for it.
+/// Proposes the highest level that every member supports. An unreachable member may return with the
+/// oldest binary that is still admitted, so only the levels above that one wait for it.
 pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
-    if input.raft.quorums.are_changing() {
-        return;
-    }
     let members = input.state.voting_members();
-    // A removed member receives the log for as long as it is a voter, and may run an older binary.
-    let is_leaving = |id: &RaftId| members.values().all(|member| member != id);
-    if input.raft.voters.keys().any(is_leaving) {
-        return;
-    }
     let knows = |(name, raft_id): (&MemberName, &RaftId)| {
-        let report = reports.fresh(name).filter(|r| r.raft_id == *raft_id);
-        report.map_or(Level::V0_1, |report| report.knows)
+        let report = reports
+            .fresh(name)
+            .filter(|report| report.raft_id == *raft_id);
+        report.map_or(Level::V0_6, |report| report.knows)
     };
-    let expected = input.state.level;
     // A removed Raft leader stays leader until its own vote is gone, and must apply what it
     // proposes.
-    let known = members.iter().map(knows).chain([input.me.knows]);
-    let Some(level) = known.min().filter(|level| *level > expected) else {
-        return;
+    let known = members.iter().map(knows).fold(input.me.knows, Level::min);
+    // A removed member receives the log for as long as it is a voter, and may run an older binary.
+    let is_leaving = |id: &RaftId| members.values().all(|member| member != id);
+    let level = match input.raft.quorums.are_changing() || input.raft.voters.keys().any(is_leaving)
+    {
+        true => Level::V0_6,
+        false => known.max(Level::V0_6),
     };
-    let command = Command::RaiseLevel {
-        expected,
-        level,
-        members,
-    };
-    decision.propose(command);
+    let expected = input.state.level;
+    if level > expected {
+        decision.propose(Command::RaiseLevel {
+            expected,
+            level,
+            members,
+        });
+    }
 }

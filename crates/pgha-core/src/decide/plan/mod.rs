@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::command::{Adopted, Primary};
 use crate::decide::reports::Reports;
 use crate::decide::{Decision, Input, elect, report, standby_cluster};
-use crate::{Command, MemberName, Phase, Reason};
+use crate::{Command, Level, MemberName, Phase, Reason};
 
 pub use synchronous::unsettled_replication;
 
@@ -28,6 +28,10 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
     }
     let own = report(input, &decision.why);
     let reports = Reports { own, input };
+    if input.state.level < Level::V0_6 {
+        // The rules below write what only this level can store.
+        return leadership::raise_level(input, &reports, decision);
+    }
     match &input.state.phase {
         Phase::Empty => bootstrap(input, &reports, None, decision),
         Phase::Bootstrap {

@@ -9,7 +9,7 @@ use crate::decide::input::step;
 use crate::decide::{Decision, Input};
 use crate::journal::{Cause, TimedStep};
 use crate::state::PrimaryRecord;
-use crate::{Level, MemberName, Reason};
+use crate::{MemberName, Reason};
 
 /// The cause and first step of the Revoke, if the lease of `record` counts as expired.
 pub(super) fn expired(
@@ -42,7 +42,7 @@ fn wait_for_refused_primary(
     decision: &mut Decision,
 ) -> bool {
     let holder = reports.fresh(&record.node).filter(|it| it.runs_primary());
-    let links = holder.and_then(|it| it.links.as_ref());
+    let links = holder.map(|it| &it.links);
     let is_connected = links.is_some_and(|links| input.is_quorum(|it| links.is_mutual(it)));
     let until = input
         .since
@@ -64,7 +64,7 @@ fn resignation(
     decision: &mut Decision,
 ) -> Option<String> {
     let report = reports.fresh(&record.node)?;
-    if report.resigned != Some(record.epoch) || input.state.level < Level::V0_4 {
+    if report.resigned != Some(record.epoch) {
         return None;
     }
     let silent_at = input.local.grant.silent_at?;

@@ -22,9 +22,6 @@ pub(super) fn reconcile(
     reports: &Reports<'_>,
     decision: &mut Decision,
 ) {
-    if !input.state.supports_synchronous() {
-        return;
-    }
     let Some(standbys) = holder.and_then(|report| report.standbys.as_ref()) else {
         return;
     };
@@ -60,8 +57,7 @@ fn local_commits(
     let entry = state.journal.iter().rfind(|entry| entry.epoch == epoch)?;
     let reported = standbys.synchronous_commit.as_ref()?;
     let value = (!waits_for_replicas(reported)).then(|| reported.clone());
-    (state.level >= Level::V0_5 && entry.local_commits != value)
-        .then_some(Command::LocalCommits { epoch, value })
+    (entry.local_commits != value).then_some(Command::LocalCommits { epoch, value })
 }
 
 /// The number of unconfirmed commits, if it should be journaled. When many clients cancel at once,
@@ -122,10 +118,7 @@ fn plan_step(
 
 /// Whether nothing is known that keeps the member from following the primary.
 fn can_attach(report: &MemberReport, record: &PrimaryRecord) -> bool {
-    let is_cut_off = report
-        .links
-        .as_ref()
-        .is_some_and(|it| it.silent.contains(&record.node));
+    let is_cut_off = report.links.silent.contains(&record.node);
     !report.health.store_stalls && !report.disk_hangs() && !is_cut_off
 }
 
@@ -141,11 +134,7 @@ pub fn unsettled_replication(
     if replica.state != MemberState::Streaming || member.tags.replicate_from.is_some() {
         return None;
     }
-    if standbys
-        .connected
-        .as_ref()
-        .is_some_and(|it| !it.contains(&replica.name))
-    {
+    if !standbys.connected.contains(&replica.name) {
         return Some("has not caught up with the primary yet");
     }
     let is_settled = match (&state.synchronous, state.settings.sync_mode) {

@@ -20,6 +20,7 @@ fn scene() -> Scene {
         timeline: TimelineId(3),
     });
     scene.apply(Command::Create(created));
+    scene.state.level = Level::V0_6;
     scene.local.data = Data::Missing;
     scene.local.tree = Tree::Empty;
     scene
@@ -28,7 +29,6 @@ fn scene() -> Scene {
 #[test]
 fn only_the_member_with_the_data_becomes_the_first_primary() {
     let mut scene = scene();
-    assert_eq!(scene.state.level, Level::V0_2);
     // n2 has been silent for a long time.
     scene.since.epoch = Mono::ZERO;
     let mut without = report_of(3);
@@ -84,6 +84,7 @@ fn overdue(fills_data: bool) -> Scene {
     let mut scene = Scene::new();
     scene.state = ClusterState::default();
     scene.apply(create());
+    scene.state.level = Level::V0_6;
     scene.apply(Command::Bootstrap {
         expected: Epoch(0),
         node: name(2),
@@ -115,6 +116,7 @@ fn a_member_that_may_not_fail_over_bootstraps_only_if_none_may() {
         let mut scene = Scene::new();
         scene.state = ClusterState::default();
         scene.apply(create());
+        scene.state.level = Level::V0_6;
         scene.local.data = Data::Missing;
         for who in tagged {
             let member = scene.state.members.get_mut(&name(*who)).expect("a member");

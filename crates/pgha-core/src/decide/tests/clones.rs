@@ -7,7 +7,7 @@ use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState};
-use crate::{Level, Lsn, Reason};
+use crate::{Lsn, Reason};
 
 /// n2 is the primary, and these members want to clone.
 fn primary(waiting: &[u64]) -> Scene {
@@ -104,7 +104,6 @@ fn a_running_clone_has_the_turn() {
 #[test]
 fn a_waiting_member_reports_who_is_cloning() {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_2;
     scene.raft.leads = false;
     scene.local.data = Data::Missing;
     scene.local.tree = Tree::Empty;

@@ -11,14 +11,13 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::{Links, MemberReport, Offer, OfferKind};
 use crate::settings::SyncMode;
-use crate::{Epoch, Level, Lsn};
+use crate::{Epoch, Lsn};
 
 const END: u64 = 0x2000;
 
 /// The primary n2, whose commits wait for n1 or n3, after `ms` in which each probe has shown this.
 fn probed(ms: u64, probe: impl Fn(u64) -> Probe) -> Scene {
     let mut scene = serving_with(Vec::new());
-    scene.state.level = Level::V0_6;
     scene.state.settings.sync_mode = SyncMode::Sync;
     apply_step(&mut scene, SyncStep::To(set(&[1, 3], 1)));
     apply_step(&mut scene, SyncStep::Done);
@@ -59,10 +58,10 @@ fn receive_offer(scene: &mut Scene, kind: Option<OfferKind>) {
     });
     for (id, offer) in [(1, offer), (3, None)] {
         scene.receive(MemberReport {
-            links: Some(Links {
+            links: Links {
                 offer,
                 ..Links::default()
-            }),
+            },
             ..report_of(id)
         });
     }

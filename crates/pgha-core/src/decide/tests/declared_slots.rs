@@ -147,8 +147,6 @@ fn a_replica_drops_logical_slots_that_are_no_copies() {
 #[test]
 fn where_a_logical_slot_begins_is_journaled_once() {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_2;
-    scene.me.knows = Level::V0_2;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let made = SlotMade {
         slot: "changes".to_owned(),
@@ -180,7 +178,6 @@ fn where_a_logical_slot_begins_is_journaled_once() {
 #[test]
 fn a_slot_is_recreated_when_its_declaration_changes() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
-    scene.state.level = Level::V0_2;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let in_shop = UserSlot {
         logical: true,
@@ -302,7 +299,7 @@ fn a_lost_slot_stays_missing_until_it_is_declared_again() {
     scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
     assert_eq!(kept(&scene), None);
     assert_eq!(scene.own_report().slots_missing, ["changes"]);
-    let needed = |scene: &Scene| scene.own_report().evidence.unwrap().needed_slots.len();
+    let needed = |scene: &Scene| scene.own_report().evidence.needed_slots.len();
     assert_eq!(needed(&scene), 0, "a switchover has nothing left to lose");
     scene.apply(Command::SlotMissing {
         epoch: Epoch(1),

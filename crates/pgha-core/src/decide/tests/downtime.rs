@@ -14,7 +14,6 @@ use crate::sync::{Method, SyncSet};
 fn the_downtime_begins_with_the_last_commit_of_a_drain() {
     let ago = |seconds| NOW - Duration::from_secs(seconds);
     let mut scene = Scene::new();
-    scene.state.level = crate::Level::V0_5;
     scene.local.last_writable = Some(LastWritable {
         epoch: Epoch(1),
         at: NOW,
@@ -36,7 +35,6 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
     let ago = |ms| NOW - Duration::from_millis(ms);
     for (has_answered_since, expected) in [(false, 1_900), (true, 400)] {
         let mut scene = super::primary::serving_with(Vec::new());
-        scene.state.level = crate::Level::V0_5;
         scene.local.last_writable = Some(LastWritable {
             epoch: Epoch(1),
             at: NOW,
@@ -59,7 +57,6 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
 fn awaiting_logins() -> (Scene, Mono) {
     let mut scene = super::primary::serving_with(Vec::new());
     let requested = NOW - Duration::from_secs(4);
-    scene.state.level = crate::Level::V0_5;
     scene.local.probe.as_mut().expect("serves").at = NOW;
     scene.local.request_stop(StopMode::Fast, requested);
     scene.local.is_stop_delayed = true;
@@ -129,7 +126,6 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
 #[test]
 fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
     let mut scene = super::primary::serving_with(Vec::new());
-    scene.state.level = crate::Level::V0_5;
     let gap = crate::lease::Gap {
         ended: NOW,
         length: Duration::from_secs(4),
@@ -148,7 +144,6 @@ fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
 fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
     let (epoch, downtime_ms) = (Epoch(1), Some(2000));
     let mut scene = Scene::new();
-    scene.state.level = crate::Level::V0_5;
     scene.state.journal[0].awaits_writes = true;
     scene.promote_n3(false);
     scene.since.phase = NOW;

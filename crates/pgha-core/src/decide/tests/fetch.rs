@@ -5,7 +5,7 @@ use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::Fetch;
-use crate::{Level, Lsn, StartKind};
+use crate::{Lsn, StartKind};
 use std::time::Duration;
 
 /// n1 is at 0/800. n3 is at 0/1000, but has priority 0.
@@ -138,21 +138,17 @@ fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
     };
     let (request, mut scene) = fetches(&[2]);
     let request = request.expect("the row comes with the WAL");
-    scene.local.request_fetch(request.clone(), NOW);
+    scene.local.request_fetch(request, NOW);
     assert!(followed(&scene.decide()).is_some());
 
-    let (none, mut scene) = fetches(&[]);
+    let (none, scene) = fetches(&[]);
     assert_eq!(none, None);
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
-    // A Raft leader of an older version requests the fetch anyway.
-    scene.local.request_fetch(request, NOW);
-    assert_eq!(followed(&scene.decide()), None);
 }
 
 #[test]
 fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
     let mut scene = ineligible_ahead();
-    scene.state.level = Level::V0_3;
     let far = scene.state.members.get_mut(&name(3)).expect("there");
     (far.priority, far.tags.site) = (900, "far".to_owned());
     let fetch = requested_fetch(&scene).expect("n1 lacks WAL");
@@ -165,9 +161,6 @@ fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
     assert_eq!(scene.elected(), far, "no commit is lost for a site");
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
-    scene.state.level = Level::V0_2;
-    assert_eq!(scene.elected(), far, "as in release 0.2.0");
-    scene.state.level = Level::V0_3;
     scene.state.settings.failover_prefer = crate::settings::Preferred::Priority;
     assert_eq!(scene.elected(), far);
 }
@@ -175,7 +168,6 @@ fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
 #[test]
 fn clients_do_not_wait_for_a_near_member_that_lacks_much() {
     let mut scene = ineligible_ahead();
-    scene.state.level = Level::V0_3;
     let far = scene.state.members.get_mut(&name(3)).expect("there");
     (far.priority, far.tags.site) = (100, "far".to_owned());
     set_n3_end(&mut scene, 20 << 20);

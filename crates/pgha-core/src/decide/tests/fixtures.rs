@@ -45,6 +45,7 @@ pub(super) fn report_of(who: u64) -> MemberReport {
 pub(super) fn serving_primary() -> MemberReport {
     MemberReport {
         gate_open: Some(Epoch(1)),
+        clone_turn: Some(name(1)),
         ..report_of(2)
     }
 }

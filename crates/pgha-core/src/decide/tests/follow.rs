@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::fixtures::{at, begun_jobs, cluster, expired, name, report_of, serving_primary};
+use super::fixtures::{
+    at, begun_jobs, cluster, expired, followed, name, report_of, serving_primary,
+};
 use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
@@ -14,6 +16,7 @@ use crate::{Epoch, Lsn, Mono, Nonce};
 fn n3_serves(scene: &mut Scene) {
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
+    serving.clone_turn = Some(name(1));
     serving.checkpointed = Some(TimelineId(2));
     scene.receive(serving);
     scene.raft.leads = false;
@@ -72,12 +75,12 @@ fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
     };
     scene.peers.get_mut(&name(3)).expect("heard").report.slots = vec![slot];
     scene.since.phase = NOW - Duration::from_secs(1);
-    assert!(matches!(scene.decide().actions[..], [Action::Follow(_)]));
+    assert!(followed(&scene.decide()).is_some());
     scene.since.phase = NOW - Duration::from_secs(31);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
     // The slot keeps nothing then, and the WAL may be there all the same.
     scene.state.settings.use_slots = false;
-    assert!(matches!(scene.decide().actions[..], [Action::Follow(_)]));
+    assert!(followed(&scene.decide()).is_some());
     scene.since.phase = NOW - Duration::from_secs(1);
     reject_receivers(&mut scene.local);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);

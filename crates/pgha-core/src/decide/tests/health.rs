@@ -11,7 +11,7 @@ use crate::health::{DiskIo, DiskState, HealthReport};
 use crate::journal::Cause;
 use crate::report::MemberReport;
 use crate::sync::{Method, SyncSet};
-use crate::{Epoch, Level, Lsn, StartKind};
+use crate::{Epoch, Lsn, StartKind};
 
 fn ago(seconds: u64) -> Mono {
     NOW - Duration::from_secs(seconds)
@@ -84,7 +84,6 @@ fn a_hung_disk_ends_the_epoch_only_for_a_replica_that_was_measured_to_work() {
 #[test]
 fn a_hung_primary_stays_if_too_few_synchronous_standbys_could_answer() {
     let mut scene = serving_with(Vec::new());
-    scene.state.level = Level::V0_2;
     let set = SyncSet::new(vec![name(1), name(3)], 1, Method::Quorum).expect("valid");
     for step in [SyncStep::To(set), SyncStep::Done] {
         scene.apply(Command::Synchronize(Synchronize {

@@ -11,7 +11,7 @@ use crate::journal::Cause;
 use crate::operation::Change;
 use crate::report::{MemberReport, MemberState, ReadStatus};
 use crate::settings::SyncMode;
-use crate::{Command, Epoch, Level, Lsn, MemberName, Phase, StartKind};
+use crate::{Command, Epoch, Lsn, MemberName, Phase, StartKind};
 
 const CORRUPTION: Corruption = Corruption(7);
 
@@ -153,7 +153,6 @@ fn successor(scene: &Scene) -> Option<MemberName> {
 fn a_corrupt_primary_hands_over_to_a_member_with_a_later_clean_scrub() {
     let beside = |integrity| {
         let mut scene = Scene::new();
-        scene.state.level = Level::V0_2;
         scene.receive(member(2, corrupt()));
         scene.receive(member(3, integrity));
         scene

@@ -4,7 +4,7 @@ use super::fixtures::{at, begun_jobs, expired, followed, name, opened, primary, 
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::lineage::Position;
-use crate::{Level, Lsn, StartKind, TimelineId};
+use crate::{Lsn, StartKind, TimelineId};
 
 /// Data that left timeline 1 at `switch`, and ends at `end` on timeline 2.
 fn without_fork_id(switch: u64, end: u64) -> Position {
@@ -65,9 +65,8 @@ fn detach(scene: &mut Scene, position: Position, is_standby: bool) {
 }
 
 /// n1 follows n3 on timeline 2, whose fork row ends at 0/1100. Then n3 fails.
-fn lost_its_primary(level: Level) -> Scene {
+fn lost_its_primary() -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = level;
     scene.promote_n3(true);
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
@@ -86,7 +85,7 @@ fn lost_its_primary(level: Level) -> Scene {
 
 #[test]
 fn a_replica_that_streamed_the_switch_from_the_primary_is_promoted() {
-    let mut scene = lost_its_primary(Level::V0_5);
+    let mut scene = lost_its_primary();
     detach(&mut scene, without_fork_id(0x1000, 0x1060), true);
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 
@@ -102,10 +101,7 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
         detach(&mut scene, position, is_standby);
         scene.elected().expect("n2 is within the lag limit").0
     };
-    let (scene, cut) = (
-        || lost_its_primary(Level::V0_5),
-        || without_fork_id(0x1000, 0x1060),
-    );
+    let (scene, cut) = (lost_its_primary, || without_fork_id(0x1000, 0x1060));
     let mut restarted = scene();
     restarted.local.record_exit();
     restarted
@@ -117,7 +113,6 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
         (scene(), cut(), false),
         (scene(), without_fork_id(0x900, 0x1060), true),
         (scene(), without_fork_id(0x1000, 0x1100), true),
-        (lost_its_primary(Level::V0_4), cut(), true),
     ] {
         assert_eq!(elected(scene, position, is_standby), name(2));
     }
@@ -127,7 +122,6 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
 fn wal_before_the_switch_is_fetched_from_an_interrupted_promotion() {
     let requested = |source: u64, own_end: u64| {
         let mut scene = Scene::new();
-        scene.state.level = Level::V0_5;
         scene.promote_n3(false);
         let member = scene.state.members.get_mut(&name(source));
         member.expect("there").priority = 0;

@@ -5,15 +5,14 @@ use std::time::Duration;
 use super::fixtures::{expired, held};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
+use crate::Command;
 use crate::decide::*;
 use crate::lease::{Hold, LeaseTiming};
-use crate::{Command, Level};
 
 /// The primary serves, and `lease_ms` was lowered from 10 s to 1.5 s long ago.
 fn shortened() -> Scene {
     let mut scene = serving_with(Vec::new());
     scene.raft.leads = true;
-    scene.state.level = Level::V0_5;
     scene.state.settings.lease_ceiling_ms = 10_000;
     scene.local.lease = held(scene.state.epoch.0);
     scene.since.phase = NOW - Duration::from_secs(60);
@@ -40,12 +39,11 @@ fn the_ceiling_is_lowered_once_the_longer_lease_has_expired() {
 
 #[test]
 fn the_ceiling_stays_while_a_longer_lease_may_be_in_use() {
-    let changes: [fn(&mut Scene); 5] = [
+    let changes: [fn(&mut Scene); 4] = [
         |scene| scene.since.settings = NOW - Duration::from_secs(10),
         |scene| scene.local.lease.granted_timing = None,
         |scene| scene.local.lease.granted_timing = LeaseTiming::from_millis(10_000).ok(),
         |scene| scene.local.lease.hold = Hold::Lapsed,
-        |scene| scene.state.level = Level::V0_4,
     ];
     for (index, change) in changes.iter().enumerate() {
         let mut scene = shortened();

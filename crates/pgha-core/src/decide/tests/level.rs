@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fixtures::{name, report_of, serving_primary};
+use super::fixtures::{at, expired, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::report::MemberReport;
@@ -41,7 +41,7 @@ fn it_rises_once_every_member_supports_the_next_level() {
 fn it_waits_for_older_and_unreachable_members() {
     let mut old = upgraded();
     old.receive(MemberReport {
-        knows: Level::V0_1,
+        knows: Level::V0_6,
         ..report_of(3)
     });
     assert_eq!(raised(&old), None);
@@ -62,6 +62,24 @@ fn it_waits_for_older_and_unreachable_members() {
 }
 
 #[test]
+fn an_old_store_is_raised_before_anything_else_and_without_absent_members() {
+    let mut scene = upgraded();
+    scene.revoke(expired());
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.peers.remove(&name(3));
+    scene.state.level = Level::V0_1;
+    assert_eq!(scene.elected(), None);
+    let command = raised(&scene).expect("n3 is not waited for");
+    scene.apply(command);
+    assert_eq!(
+        scene.state.level,
+        Level::V0_6,
+        "n3 may run the last release"
+    );
+    assert!(scene.elected().is_some());
+}
+
+#[test]
 fn a_removed_member_blocks_it_while_still_a_voter() {
     let mut scene = upgraded();
     scene.state.members.remove(&name(3));
@@ -74,7 +92,7 @@ fn a_removed_raft_leader_does_not_raise_it_above_its_own_level() {
     scene.state.members.remove(&name(1));
     scene.raft.voters.remove(&RaftId(1));
     assert!(raised(&scene).is_some());
-    scene.me.knows = Level::V0_1;
+    scene.me.knows = Level::V0_6;
     assert_eq!(raised(&scene), None);
 }
 
@@ -91,14 +109,14 @@ fn a_member_that_joined_meanwhile_blocks_it() {
             store_id: "new".into(),
             ..member
         },
-        knows: Level::V0_1,
+        knows: Level::V0_6,
     });
     assert!(scene.state.apply(99, &command).is_err());
-    assert_eq!(scene.state.level, Level::V0_1);
+    assert_eq!(scene.state.level, Level::V0_6);
 }
 
 #[test]
-fn an_older_binary_cannot_join_above_the_first_level() {
+fn a_binary_below_the_level_cannot_join() {
     let mut scene = upgraded();
     let command = raised(&scene).expect("all know it");
     scene.apply(command);
@@ -113,7 +131,7 @@ fn an_older_binary_cannot_join_above_the_first_level() {
         },
         knows,
     };
-    assert!(scene.state.apply(99, &returns(Level::V0_1)).is_err());
+    assert!(scene.state.apply(99, &returns(Level::V0_6)).is_err());
     assert!(scene.state.apply(99, &returns(Level::KNOWN)).is_ok());
 }
 

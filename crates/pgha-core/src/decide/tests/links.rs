@@ -9,11 +9,10 @@ use crate::decide::{Data, Tree};
 use crate::journal::Cause;
 use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
 use crate::settings::SyncMode;
-use crate::{Level, Lsn, Reason, StartKind};
+use crate::{Lsn, Reason, StartKind};
 
 fn cluster(mode: SyncMode) -> Scene {
     let mut scene = synchronous(mode);
-    scene.state.level = Level::V0_6;
     scene.run_detached_standby(at(1, 0x1000, &[]));
     scene
 }
@@ -23,7 +22,7 @@ fn n3(scene: &mut Scene) -> &mut MemberReport {
 }
 
 fn links_of_n3(scene: &mut Scene) -> &mut Links {
-    n3(scene).links.get_or_insert_default()
+    &mut n3(scene).links
 }
 
 /// The offer of n1 after a change, while n2 is the primary.
@@ -35,7 +34,7 @@ fn offer(mode: SyncMode, change: impl FnOnce(&mut Scene)) -> Option<OfferKind> {
         ..report_of(3)
     });
     change(&mut scene);
-    Some(scene.own_report().links?.offer?.kind)
+    Some(scene.own_report().links.offer?.kind)
 }
 
 #[test]
@@ -134,7 +133,7 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
     let former = scene.peers.get_mut(&name(2)).expect("heard");
     former.since = NOW;
     former.report.reason = Some(Reason::Suspended);
-    former.report.links = Some(Links::default());
+    former.report.links = Links::default();
     former.report.wal_position.as_mut().expect("set").running = true;
     let failures = &mut scene.local.failed_connections;
     failures.insert((name(2), Port::Postgres), NOW);
@@ -159,7 +158,7 @@ fn slow_replicas_are_waited_for_after_a_step_down() {
         scene.revoke(Cause::Released { why });
         scene.set_reported_flush(1, 0x1000);
         scene.receive_position(2, at(1, 0x1000, &[]), true);
-        scene.peers.get_mut(&name(2)).expect("heard").report.links = Some(Links::default());
+        scene.peers.get_mut(&name(2)).expect("heard").report.links = Links::default();
         scene.receive(report_of(3));
         let own = scene.state.members.get_mut(&name(1)).expect("a member");
         own.priority = 0;

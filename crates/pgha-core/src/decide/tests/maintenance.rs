@@ -7,7 +7,7 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::operation::{Change, Maintenance, Operation, RequestId, RequestState, Scheduled};
 use crate::report::{MemberState, ReleaseNote, Role};
-use crate::{Command, Epoch, Level, MemberName, Mono, Nonce, Reason, StartKind};
+use crate::{Command, Epoch, MemberName, Mono, Nonce, Reason, StartKind};
 
 /// n1 streams from n2.
 pub(super) fn following() -> Scene {
@@ -177,7 +177,6 @@ fn a_former_primary_is_inspected_before_it_is_recloned() {
 #[test]
 fn a_member_that_an_operator_stopped_or_removed_runs_no_postgresql() {
     let mut scene = following();
-    scene.state.level = Level::V0_2;
     scene.apply(operation(Change::Stop([name(1)].into())));
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
     scene.local.record_exit();
@@ -264,7 +263,6 @@ fn a_pause_does_not_choose_a_failed_promotion_before_the_primary_that_served() {
 #[test]
 fn a_planned_switchover_begins_at_its_time_or_not_at_all() {
     let mut scene = following();
-    scene.state.level = Level::V0_2;
     let plan = |at| {
         operation(Change::Schedule(Scheduled {
             at,
@@ -273,6 +271,7 @@ fn a_planned_switchover_begins_at_its_time_or_not_at_all() {
     };
     let what = |scene: &Scene| match proposal(scene) {
         Some(Command::Operation(proposed)) => Some(proposed.change),
+        Some(Command::Track(update)) => update.change.map(|operation| operation.change),
         _ => None,
     };
     scene.apply(plan(1000));

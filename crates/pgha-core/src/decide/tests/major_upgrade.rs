@@ -16,7 +16,7 @@ use crate::report::{ReadStatus, ReleaseNote};
 use crate::settings::SyncMode;
 use crate::state::Synchronous;
 use crate::sync::{InForce, Method, SyncSet};
-use crate::{Epoch, Level, Lsn, StartKind, SystemIdentifier};
+use crate::{Epoch, Lsn, StartKind, SystemIdentifier};
 
 const NEW: SystemIdentifier = SystemIdentifier(88);
 /// Where the primary stops.
@@ -112,7 +112,6 @@ fn preparing(in_place: bool) -> Scene {
 
 fn begun(in_place: bool, rows: Option<RowCheck>, rehearsal: bool) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_4;
     scene.since.phase = NOW;
     scene.step(UpgradeStep::Begin {
         epoch: Epoch(1),
@@ -178,7 +177,6 @@ fn the_cutover_begins_once_every_shadow_has_caught_up() {
 #[test]
 fn a_deferred_cutover_waits_for_the_operator_and_a_new_comparison() {
     let mut scene = begun(false, Some(RowCheck::DEFAULT), false);
-    scene.state.level = Level::V0_6;
     scene.verdict(true);
     let cutover = scene.next_step().expect("the cutover");
     scene.state.upgrade.as_mut().expect("under way").deferred = true;

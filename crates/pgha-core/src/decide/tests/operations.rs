@@ -13,7 +13,7 @@ use crate::operation::{
 };
 use crate::report::{MemberReport, OperationEvidence, Processes, ReleaseNote};
 use crate::steps::{Requested, RollingRestart, task};
-use crate::{Command, Epoch, Level, Nonce, Refusal, StartKind};
+use crate::{Command, Epoch, Nonce, Refusal, StartKind};
 
 const STANDBY: Tree = Tree::Standby {
     since: NOW,
@@ -35,13 +35,10 @@ pub(super) fn start(record: Record, change: Option<Change>) -> Command {
 /// n2 is the primary, and n1 and n3 stream from it. Their reports are always up to date.
 pub(super) fn cluster() -> Scene {
     let mut scene = following();
-    scene.state.level = Level::V0_5;
-    let evidence = |processes| {
-        Some(OperationEvidence {
-            index: u64::MAX,
-            processes,
-            ..OperationEvidence::default()
-        })
+    let evidence = |processes| OperationEvidence {
+        index: u64::MAX,
+        processes,
+        ..OperationEvidence::default()
     };
     scene.receive(MemberReport {
         role: Role::Primary,
@@ -64,7 +61,7 @@ impl Scene {
     }
 
     pub(super) fn evidence(&mut self, who: u64) -> &mut OperationEvidence {
-        self.peer(who).evidence.get_or_insert_default()
+        &mut self.peer(who).evidence
     }
 
     /// Commits updates and takes requests until none is left. Returns operation `a`.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::fixtures::{begun_jobs, report_of};
 use super::handover::{handing_over, stops};
 use super::scene::{NOW, Scene};
+use crate::Lsn;
 use crate::decide::{Action, JobDone, Probe, StopMode};
 use crate::report::{MemberReport, MemberState};
-use crate::{Level, Lsn};
 
 const MIB: u64 = 1 << 20;
 const LONG: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ fn a_fast_shutdown_escalates_only_without_progress() {
 #[test]
 fn a_handover_outlasts_its_deadline_while_its_checkpoint_advances() {
     let (mut scene, _) = handing_over();
-    (scene.state.level, scene.local.prepared) = (Level::V0_5, None);
+    scene.local.prepared = None;
     let checkpoint = begun_jobs(&scene.decide()).remove(0);
     scene.local.begin_job(checkpoint, NOW - LONG);
     (scene.since.handover, scene.raft.leads) = (NOW - LONG, true);

@@ -159,7 +159,7 @@ fn a_failover_uses_neither_restored_data_nor_a_taken_timeline() {
 #[test]
 fn the_position_of_restored_data_reaches_the_raft_leader() {
     let mut report = fixtures::report_of(3);
-    report.evidence.get_or_insert_default().restored = Some(at(2, 0x800, &[2]));
+    report.evidence.restored = Some(at(2, 0x800, &[2]));
     let sent = serde_json::to_string(&report).expect("JSON");
     assert_eq!(serde_json::from_str(&sent).ok(), Some(report));
 }

@@ -15,6 +15,7 @@ fn behind_n3() -> Scene {
     scene.promote_n3(true);
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
+    serving.clone_turn = Some(name(1));
     serving.checkpointed = Some(TimelineId(2));
     scene.receive(serving);
     scene.raft.leads = false;

@@ -3,7 +3,6 @@
 use super::fixtures::{at, report_of};
 use super::scene::Scene;
 use super::synchronous::synchronous;
-use crate::Level;
 use crate::decide::*;
 use crate::report::MemberReport;
 use crate::settings::SyncMode;
@@ -11,7 +10,6 @@ use crate::settings::SyncMode;
 /// n1 does not stream from the primary n2, because a query blocks its replay.
 fn blocked(mode: SyncMode) -> Scene {
     let mut scene = synchronous(mode);
-    scene.state.level = Level::V0_6;
     scene.run_detached_standby(at(1, 0x1000, &[]));
     let probe = scene.local.probe.as_mut().expect("it answers");
     probe.is_replay_blocked = true;

@@ -15,7 +15,7 @@ fn set(scene: &mut Scene, value: &str) {
     let settings = &scene.state.settings;
     let mut changed = settings.clone();
     changed.set(KEY, value).expect("valid");
-    let change = settings.change_to(&changed, Level::V0_2);
+    let change = settings.change_to(&changed, Level::V0_6);
     let Ok(Command::ChangeSettings(change)) = change else {
         panic!("{change:?}")
     };
@@ -29,8 +29,6 @@ fn set(scene: &mut Scene, value: &str) {
 /// n1 is Raft leader and n2 is primary. The cluster had `1GB` before `9TB`.
 fn scene() -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_2;
-    scene.me.knows = Level::V0_2;
     set(&mut scene, "1GB");
     set(&mut scene, "9TB");
     scene.local.probe = Some(Probe::default());
@@ -104,7 +102,4 @@ fn it_stays_where_a_member_runs_with_it_or_may() {
     assert_eq!(proposal(&scene), None, "n3 does not answer");
     scene.receive(pending_restart(report_of(3)));
     assert!(proposal(&scene).is_some());
-    scene.state.level = Level::V0_1;
-    scene.me.knows = Level::V0_1;
-    assert_eq!(proposal(&scene), None, "not every member knows the command");
 }

@@ -12,7 +12,7 @@ use crate::journal::Cause;
 use crate::lease::Quorums;
 use crate::report::{MemberReport, MemberState};
 use crate::settings::OnPrimaryCrash;
-use crate::{Command, Epoch, Level, Lsn, Nonce, RaftId, StartKind};
+use crate::{Command, Epoch, Lsn, Nonce, RaftId, StartKind};
 
 /// n2 has been restarting in place for `minutes` with WAL up to 0/5000. n3 is at `replica_end`.
 fn restarting(minutes: u64, replica_end: u64) -> Scene {
@@ -124,6 +124,7 @@ fn leading_primary() -> Scene {
     scene.local.gate_open = Some(Epoch(1));
     scene.receive(report_of(1));
     scene.receive(report_of(3));
+    scene.local.outranked_since = Some(Mono::ZERO);
     scene
 }
 
@@ -165,18 +166,6 @@ fn a_failed_transfer_tries_another_voter() {
     };
     let asked = [6000, 9001].map(asked_after);
     assert_eq!(asked, [Some(name(1)), Some(name(3))]);
-}
-
-/// Otherwise the voter that hears of it first would seem better connected than the Raft leader.
-#[test]
-fn a_member_that_has_just_returned_is_reported_as_unreached() {
-    let mut scene = leading_primary();
-    scene.state.level = Level::V0_5;
-    for (back_for_ms, unreached) in [(999, vec![name(3)]), (1000, vec![])] {
-        let peer = scene.peers.get_mut(&name(3)).expect("received");
-        peer.since = NOW - Duration::from_millis(back_for_ms);
-        assert_eq!(Vec::from_iter(scene.own_report().unreached), unreached);
-    }
 }
 
 /// Regression: a leaderless interval during a voter change cost a primary its lease.

@@ -38,7 +38,7 @@ impl Scene {
                 name: name(1),
                 nonce: Nonce(1),
                 kind: MemberKind::Data,
-                knows: Level::V0_1,
+                knows: Level::V0_6,
             },
             state: ClusterState::default(),
             since: AppliedTimes::default(),
@@ -56,6 +56,7 @@ impl Scene {
             wall_seconds: 0,
         };
         scene.apply(create());
+        scene.state.level = Level::V0_6;
         scene.apply(Command::Bootstrap {
             expected: Epoch(0),
             node: name(2),

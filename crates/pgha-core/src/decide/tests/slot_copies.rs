@@ -73,7 +73,7 @@ fn a_replica_reports_the_restart_that_a_copy_needs() {
             since: Mono::from_millis(0),
             pinned: None,
         };
-        scene.own_report().evidence.unwrap().expects_restart
+        scene.own_report().evidence.expects_restart
     };
     assert!(expects_restart(user_slot("changes", PRIMARY_SLOT_LSN)));
     assert!(!expects_restart(copy(PRIMARY_SLOT_LSN)));

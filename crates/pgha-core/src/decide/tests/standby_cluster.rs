@@ -48,7 +48,6 @@ fn history(system_identifier: SystemIdentifier) -> SourceHistory {
 /// The cluster was demoted and has no primary. The source has answered this member.
 fn demoted(system_identifier: SystemIdentifier) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_2;
     scene.apply(operation(source(system_identifier)));
     scene.revoke(expired());
     scene.local.source = Some(ObservedSource {
@@ -90,7 +89,6 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     scene.me.name = name(2);
     scene.me.nonce = crate::Nonce(2);
     scene.raft.leads = false;
-    scene.state.level = Level::V0_2;
     scene.apply(operation(source(IDENTIFIER)));
     scene.local.tree = Tree::Primary {
         epoch: scene.state.epoch,
@@ -150,6 +148,7 @@ fn a_replica_follows_the_source_once_their_histories_are_compared() {
     let there = (SOURCE_ADDRESS.to_owned(), "pgha_main_n1".to_owned());
     assert_eq!(followed(&scene), Some(there));
 
+    scene.state.settings.on_divergence = crate::settings::OnDivergence::Rewind;
     scene.run_detached_standby(at(1, 0x1001, &[]));
     assert_eq!(
         followed(&scene),

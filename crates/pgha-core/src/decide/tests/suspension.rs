@@ -10,7 +10,7 @@ use crate::journal::Cause;
 use crate::lease::{Gap, Hold, LeaseTiming};
 use crate::report::MemberReport;
 use crate::sync::SyncSet;
-use crate::{Command, Epoch, Level, Lsn, Nonce, StartKind};
+use crate::{Command, Epoch, Lsn, Nonce, StartKind};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -112,7 +112,6 @@ fn a_suspended_primary_is_reinstated_after_a_revoke() {
 #[test]
 fn a_revoke_that_overtakes_the_opening_changes_no_primary() {
     let mut scene = lapsed();
-    scene.state.level = Level::V0_4;
     scene.revoke(expired());
     scene.apply(primary(2, 2, StartKind::Promotion, 2, 1, 0x1000));
     scene.local.assume_primary(Epoch(2), NOW);
@@ -216,7 +215,6 @@ fn the_failover_delay_applies_at_once() {
 #[test]
 fn a_primary_that_has_resigned_is_not_waited_for() {
     let mut scene = silent_for(1125);
-    scene.state.level = Level::V0_4;
     scene.state.settings.failover_delay_ms = 60_000;
     scene.receive(MemberReport {
         resigned: Some(Epoch(1)),

@@ -1,6 +1,6 @@
 //! Commits wait for standbys: which ones, and when a primary opens (P2).
 
-use super::fixtures::{expired, held, name, report_of, serving_primary};
+use super::fixtures::{held, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
@@ -29,7 +29,6 @@ pub(super) fn apply_step(scene: &mut Scene, step: SyncStep) {
 /// n2 is the primary, and its commits wait for one of n1 and n3.
 pub(super) fn synchronous(mode: SyncMode) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_2;
     scene.state.settings.sync_mode = mode;
     apply_step(&mut scene, SyncStep::To(set(&[1, 3], 1)));
     apply_step(&mut scene, SyncStep::Done);
@@ -267,7 +266,7 @@ pub(super) fn sender(standby: u64, flushed: u64) -> Sender {
 /// n1 was started as the primary of epoch 2, and its WAL ends at 0x1000.
 fn restarted() -> Scene {
     let mut scene = synchronous(SyncMode::Strict);
-    scene.revoke(expired());
+    scene.revoke(Cause::Switchover);
     scene.apply(super::fixtures::primary(
         2,
         1,
@@ -365,13 +364,12 @@ fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
 #[test]
 fn replication_is_settled_once_the_replica_is_connected_and_in_the_set() {
     let mut scene = Scene::new();
-    scene.state.level = Level::V0_5;
     let is_settled = |scene: &Scene, connected: &[u64]| {
         let (mut primary, mut replica) = (serving_primary(), report_of(3));
         replica.state = MemberState::Streaming;
         primary.standbys = Some(Standbys {
             caught_up: [name(1)].into(),
-            connected: Some(connected.iter().copied().map(name).collect()),
+            connected: connected.iter().copied().map(name).collect(),
             ..Standbys::default()
         });
         unsettled_replication(&scene.state, &primary, &replica).is_none()

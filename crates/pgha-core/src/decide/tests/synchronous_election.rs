@@ -6,7 +6,7 @@ use super::synchronous::{apply_step, set, synchronous};
 use crate::command::SyncStep;
 use crate::journal::Cause;
 use crate::settings::SyncMode;
-use crate::{Epoch, Level, Reason, StartKind};
+use crate::{Epoch, Reason, StartKind};
 
 #[test]
 fn a_commit_may_be_on_the_standby_that_has_not_reported() {
@@ -78,9 +78,8 @@ fn without_a_standby_only_the_last_primary_is_eligible() {
 }
 
 /// n3 replaced n2 at 0x1000 for this cause, and was lost before a standby had followed it.
-fn after_second_failure(level: Level, cause: Cause) -> Scene {
+fn after_second_failure(cause: Cause) -> Scene {
     let mut scene = synchronous(SyncMode::Sync);
-    scene.state.level = level;
     scene.revoke(cause);
     scene.apply(super::fixtures::primary(
         2,
@@ -97,28 +96,27 @@ fn after_second_failure(level: Level, cause: Cause) -> Scene {
 
 #[test]
 fn a_member_with_the_promotion_point_replaces_a_new_primary() {
-    for (level, own, former, is_elected) in [
-        (Level::V0_5, 0x1000, Some(0x1000), true),
+    for (own, former, is_elected) in [
+        (0x1000, Some(0x1000), true),
         // n2 has diverged, so it has confirmed no commit of n3.
-        (Level::V0_5, 0x1000, Some(0x1500), true),
-        (Level::V0_5, 0x1000, None, false),
-        (Level::V0_5, 0xfff, Some(0x1500), false),
-        (Level::V0_5, 0xfff, Some(0xfff), false),
-        (Level::V0_4, 0x1000, Some(0x1000), false),
+        (0x1000, Some(0x1500), true),
+        (0x1000, None, false),
+        (0xfff, Some(0x1500), false),
+        (0xfff, Some(0xfff), false),
     ] {
-        let mut scene = after_second_failure(level, Cause::Switchover);
+        let mut scene = after_second_failure(Cause::Switchover);
         scene.run_detached_standby(at(1, own, &[]));
         if let Some(end) = former {
             scene.receive_position(2, at(1, end, &[]), false);
         }
         let expected = is_elected.then(|| (name(1), StartKind::Promotion));
-        assert_eq!(scene.elected(), expected, "{level} {own} {former:?}");
+        assert_eq!(scene.elected(), expected, "{own} {former:?}");
     }
 }
 
 #[test]
 fn a_lost_primary_is_no_standby_of_its_successor() {
-    let mut scene = after_second_failure(Level::V0_5, expired());
+    let mut scene = after_second_failure(expired());
     assert_eq!(scene.state.sync_set(), set(&[1], 1));
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
@@ -137,7 +135,6 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
         (500, true, Some("local"), &restarted),
     ] {
         let mut scene = synchronous(SyncMode::Sync);
-        scene.state.level = Level::V0_5;
         scene.state.settings.sync_by_default = true;
         scene.state.journal[0].local_commits = local_commits.map(str::to_owned);
         scene.revoke(Cause::Released { why: String::new() });
