@@ -50,8 +50,8 @@ impl Hash for State {
             &self.local.tree,
             &self.local.job,
             &self.local.data,
-            &self.local.settled,
-            &self.local.upstream,
+            &self.local.wal.settled,
+            &self.local.run.upstream,
         );
         let log = (&self.committed.operations, &self.applied.operations);
         format!("{:?}", (log, member, report, &self.effects, self.budget)).hash(hasher);

@@ -116,11 +116,11 @@ impl Checkers {
         };
         let local = &sidecar.local;
         let has_proxies = world.profile.session_proxies != SessionProxies::Absent;
-        if !has_proxies || local.draining_since.is_none() || local.stopping.is_some() {
+        if !has_proxies || local.planned.draining_since.is_none() || local.run.stopping.is_some() {
             return;
         }
         let is_primary = matches!(local.tree, Tree::Primary { .. });
-        self.count(match (is_primary, local.has_proxy_sessions) {
+        self.count(match (is_primary, local.planned.has_proxy_sessions) {
             (true, false) => "drain of a primary confirmed",
             (true, true) => "drain of a primary timed out",
             (false, false) => "drain of a replica confirmed",

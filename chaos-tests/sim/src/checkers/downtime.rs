@@ -39,7 +39,10 @@ impl WritableTimes {
     pub(super) fn note_acknowledged(&mut self, world: &World, session: &Session) {
         // pgha sees PostgreSQL only through probes, so it can miss a short run of commits.
         let n = &world.nodes[session.node];
-        let probe = n.sidecar.as_ref().and_then(|it| it.local.probe.as_ref());
+        let probe = n
+            .sidecar
+            .as_ref()
+            .and_then(|it| it.local.run.probe.as_ref());
         let before = std::mem::replace(&mut self.last_commit, world.now);
         if probe.is_none_or(|it| it.at <= n.now(before)) {
             return;

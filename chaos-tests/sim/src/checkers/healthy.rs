@@ -60,7 +60,7 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     let acts = (0..world.nodes.len())
         .filter(|node| !world.has_permanent_fault(*node, PermanentFault::Agent));
     let runs = acts.filter_map(|node| world.nodes[node].sidecar.as_ref());
-    let mut pools = runs.flat_map(|sidecar| &sidecar.local.pools);
+    let mut pools = runs.flat_map(|sidecar| &sidecar.local.planned.pools);
     if pools.any(|pool| pool.paused.is_some()) {
         return Some("a pooler holds its clients".to_owned());
     }
@@ -84,7 +84,7 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
             }
             MemberKind::Data => {
                 sidecar.why.state == MemberState::Streaming
-                    && (sidecar.local.slot_copies.ready.is_empty() || !is_turn_taken(world))
+                    && (sidecar.local.slots.copies.ready.is_empty() || !is_turn_taken(world))
                     && node
                         .disk
                         .data

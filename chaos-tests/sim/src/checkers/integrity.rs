@@ -15,13 +15,14 @@ impl Checkers {
         let Some(sidecar) = &n.sidecar else { return };
         let integrity_of = |name: &MemberName| {
             let peer = sidecar.peers.get(name);
-            peer.map_or(&sidecar.local.integrity, |peer| &peer.report.integrity)
+            peer.map_or(&sidecar.local.host.integrity, |peer| &peer.report.integrity)
         };
         let record = n.disk.state.primary();
         let (does, has_problem) = match action {
             Action::OpenGate(_) => (
                 "opens an epoch although it sorts differently",
-                sidecar.local.integrity.collation_mismatch && record.is_some_and(|it| !it.opened),
+                sidecar.local.host.integrity.collation_mismatch
+                    && record.is_some_and(|it| !it.opened),
             ),
             Action::Repair(_) => (
                 "gives up its data beside a damaged primary",
@@ -49,7 +50,7 @@ impl Checkers {
     pub(super) fn check_read_integrity(&mut self, world: &World) {
         for n in world.nodes.iter().filter(|n| n.sidecar_runs()) {
             let reads = n.sidecar.as_ref().filter(|sidecar| sidecar.serves_readers);
-            let has_problem = reads.is_some_and(|it| it.local.integrity.reason().is_some());
+            let has_problem = reads.is_some_and(|it| it.local.host.integrity.reason().is_some());
             self.check(
                 world,
                 check_integrity(&n.name, "lets flawed data be read", has_problem),

@@ -70,7 +70,7 @@ impl Checkers {
         let data = node.and_then(|it| it.disk.data.as_ref());
         for slot in slots {
             self.count("switchover with a slot");
-            if sidecar.is_some_and(|it| it.local.slots_made.contains_key(slot))
+            if sidecar.is_some_and(|it| it.local.run.slots_made.contains_key(slot))
                 || data.is_some_and(|it| !it.declared.contains_key(slot))
             {
                 self.fail(

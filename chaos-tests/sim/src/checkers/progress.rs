@@ -234,7 +234,7 @@ fn is_starting(world: &World, node: usize) -> bool {
 
 fn is_shutting_down(world: &World, node: usize) -> bool {
     let sidecar = world.nodes[node].sidecar.as_ref();
-    sidecar.is_some_and(|it| it.local.shutting_down)
+    sidecar.is_some_and(|it| it.local.planned.shutting_down)
 }
 
 /// Whether `node` does not count as healthy yet, because it restarts or copies data.
@@ -253,7 +253,7 @@ fn is_stop_pending(world: &World) -> bool {
             .sidecar
             .as_ref()
             .filter(|it| matches!(it.local.tree, Tree::Primary { .. }));
-        let requested = sidecar.and_then(|it| it.local.stopping);
+        let requested = sidecar.and_then(|it| it.local.run.stopping);
         node.postgres
             .as_ref()
             .is_some_and(|it| it.hangs_in_shutdown)

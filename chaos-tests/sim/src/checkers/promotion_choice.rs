@@ -56,7 +56,7 @@ impl Checkers {
             current && peer.refused_at.is_none() && now < peer.at + lease / 2
         };
         let chosen = sidecar.peers.get(&primary.node);
-        let readiness = chosen.map_or(sidecar.local.readiness, |peer| peer.report.readiness);
+        let readiness = chosen.map_or(sidecar.local.host.readiness, |peer| peer.report.readiness);
         let ahead = sidecar.peers.values().filter(answers).find_map(|peer| {
             let other = world.index_of(&peer.report.name)?;
             let data = world.nodes[other].disk.data.as_ref()?;
@@ -97,7 +97,7 @@ impl Checkers {
             return;
         };
         let peer = sidecar.peers.get(&primary.node);
-        let free_space = peer.map_or(sidecar.local.free_space, |peer| peer.report.free_space);
+        let free_space = peer.map_or(sidecar.local.host.free_space, |peer| peer.report.free_space);
         let starts = matches!(primary.kind, StartKind::Promotion | StartKind::Restart);
         if starts && free_space == FreeSpace::Exhausted {
             let violation = Violation::Promoted {

@@ -71,7 +71,7 @@ impl Checkers {
     fn note_settled(&mut self, world: &World) {
         for sidecar in world.nodes.iter().filter_map(|n| n.sidecar.as_ref()) {
             let since = &mut self.reads.settled_since;
-            match &sidecar.local.settled {
+            match &sidecar.local.wal.settled {
                 Some(_) => _ = since.entry(sidecar.me.nonce).or_insert(world.now),
                 None => _ = since.remove(&sidecar.me.nonce),
             }

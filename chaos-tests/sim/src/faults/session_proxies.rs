@@ -35,7 +35,7 @@ impl SessionProxies {
 
     /// Until when the proxies have sessions on this member.
     pub(crate) fn attached_until(self, local: &Local) -> Mono {
-        match (self, local.draining_since) {
+        match (self, local.planned.draining_since) {
             (Self::Absent, _) => Mono::ZERO,
             (Self::ConfirmAfter(delay), Some(since)) => since + delay,
             (Self::ConfirmAfter(_) | Self::NeverConfirm, _) => Mono::NEVER,

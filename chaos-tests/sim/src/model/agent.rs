@@ -99,11 +99,11 @@ impl World {
             fresh: &fresh,
         };
         let mut decision = decide(&input);
-        sidecar.local.last_writable = last_writable(&input, &decision.why);
+        sidecar.local.epochs.last_writable = last_writable(&input, &decision.why);
         let proxies = self.profile.session_proxies;
         proxies.record_drain(&mut sidecar.local, &mut decision, now);
-        sidecar.local.blocked.record(&decision.blocked, now);
-        sidecar.local.outranked_since = decision.outranked_since;
+        sidecar.local.leader.blocked.record(&decision.blocked, now);
+        sidecar.local.leader.outranked_since = decision.outranked_since;
         let changed = sidecar.why != decision.why;
         let before = std::mem::replace(&mut sidecar.why, decision.why);
         sidecar.wake += 1;
@@ -152,15 +152,15 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        sidecar.local.adopted = n.disk.adopted;
+        sidecar.local.epochs.adopted = n.disk.adopted;
         let proxies = self.profile.session_proxies;
-        sidecar.local.has_proxy_sessions = now < proxies.attached_until(&sidecar.local);
+        sidecar.local.planned.has_proxy_sessions = now < proxies.attached_until(&sidecar.local);
         // Only scripts slow links down for long enough to be measured.
         let slowest = self.link_delays.values().max().map(|one_way| Facts {
             round_trip_us: [(String::new(), one_way * 2 / 1000)].into(),
             ..Facts::default()
         });
-        sidecar.local.latency = latency(&slowest);
+        sidecar.local.host.latency = latency(&slowest);
         let absent_wal_max = (!free_space.is_enough()).then_some(0);
         sidecar
             .local
@@ -170,9 +170,10 @@ impl World {
             sidecar.local.lease.hold = Hold::Held(deadlines);
         }
         let gate = sidecar.gate;
-        sidecar.local.gate_open = Some(gate.epoch).filter(|epoch| *epoch > Epoch::NONE);
+        sidecar.local.epochs.gate_open = Some(gate.epoch).filter(|epoch| *epoch > Epoch::NONE);
         if sidecar.local.lease.hold == Hold::Over {
-            sidecar.local.resigned = sidecar.local.resigned.max(sidecar.local.lease.epoch);
+            sidecar.local.epochs.resigned =
+                sidecar.local.epochs.resigned.max(sidecar.local.lease.epoch);
         }
         sidecar.local.grant = LocalGrant {
             epoch: about,

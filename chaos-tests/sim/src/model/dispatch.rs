@@ -124,7 +124,7 @@ impl World {
             NodeEvent::Refused(nonce, by) if nonce == me => self.on_refused(node, by),
             NodeEvent::LinkTestFailed(nonce, port, at) if nonce == me => {
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.failed_connections.insert(port, at);
+                    sidecar.local.host.failed_connections.insert(port, at);
                 }
                 self.mark_dirty(node);
             }

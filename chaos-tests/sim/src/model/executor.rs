@@ -66,7 +66,7 @@ impl World {
             Action::Abandon => self.abandon(node),
             Action::StepDown(epoch, mode) => {
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.stepped_down = Some((epoch, mode));
+                    sidecar.local.epochs.stepped_down = Some((epoch, mode));
                 }
             }
             Action::UnblockReplay => self.unblock_replay(node),
@@ -81,7 +81,7 @@ impl World {
             Action::PausePools(index) => {
                 let now = self.nodes[node].now(self.now);
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.pausing = Some((index, now));
+                    sidecar.local.planned.pausing = Some((index, now));
                 }
             }
             Action::Synchronize { set, barrier } => self.synchronize(node, set, barrier),
@@ -159,7 +159,7 @@ impl World {
         sidecar.draining = false;
         let opens = sidecar.gate.epoch != epoch;
         if opens {
-            sidecar.local.gate_opened_at = Some(now);
+            sidecar.local.epochs.gate_opened_at = Some(now);
         }
         sidecar.gate = GateSetting {
             epoch,
@@ -266,7 +266,7 @@ impl World {
         if !sidecar.local.request_stop(mode, now) {
             return;
         }
-        let drains = mode == StopMode::Fast && sidecar.local.gate_open.is_some();
+        let drains = mode == StopMode::Fast && sidecar.local.epochs.gate_open.is_some();
         let (nonce, guard) = (sidecar.me.nonce, sidecar.guard.unwrap_or_default());
         let request = GuardRequest::Stop(mode);
         let command = GuardCommand { epoch, request };
@@ -275,7 +275,7 @@ impl World {
             let longest_ms = if self.chance(50) { 100 } else { 2100 };
             let drained = self.random_delay(1, longest_ms);
             if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                sidecar.local.is_stop_delayed = true;
+                sidecar.local.run.is_stop_delayed = true;
             }
             self.schedule_sidecar(node, drained, NodeEvent::SendCommand(nonce, guard, command));
         } else {
@@ -286,7 +286,7 @@ impl World {
 
     pub(crate) fn send_delayed_stop(&mut self, node: usize, command: GuardCommand) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.is_stop_delayed = false;
+            sidecar.local.run.is_stop_delayed = false;
         }
         self.send_guard_command(node, command);
         self.mark_dirty(node);
@@ -306,7 +306,7 @@ impl World {
         };
         let Some(secret) = sidecar.secrets.remove(&epoch) else {
             // The secret was lost with a guard, so the lease has to expire.
-            sidecar.local.releasable = None;
+            sidecar.local.epochs.releasable = None;
             return;
         };
         sidecar.local.record_release(epoch);

@@ -39,7 +39,7 @@ impl World {
         if !n.disk_stalls {
             sidecar.store_worked_at = self.now;
         }
-        sidecar.local.store_fsync = Duration::from_nanos(self.now - sidecar.store_worked_at);
+        sidecar.local.host.store_fsync = Duration::from_nanos(self.now - sidecar.store_worked_at);
         if n.postgres
             .as_ref()
             .is_some_and(|it| self.now < it.shuts_down_until)

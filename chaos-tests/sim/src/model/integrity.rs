@@ -65,17 +65,18 @@ impl World {
         let is_replaced =
             (n.postgres.as_ref()).is_some_and(|it| n.integrity.replaced == Some(it.id));
         let sidecar = n.sidecar.as_mut();
-        let Some(sidecar) = sidecar.filter(|sidecar| sidecar.local.probe.is_some()) else {
+        let Some(sidecar) = sidecar.filter(|sidecar| sidecar.local.run.probe.is_some()) else {
             return;
         };
         let local = &mut sidecar.local;
         // A serving primary defines the collation of the data.
-        local.integrity.collation_mismatch = collation_mismatch && local.gate_open.is_none();
-        local.integrity.corruption = corruption;
-        local.readiness = readiness;
-        local.binary_replaced = is_replaced;
+        local.host.integrity.collation_mismatch =
+            collation_mismatch && local.epochs.gate_open.is_none();
+        local.host.integrity.corruption = corruption;
+        local.host.readiness = readiness;
+        local.run.binary_replaced = is_replaced;
         let peers = sidecar.peers.values().filter(|_| corruption.is_none());
-        local.integrity.clean_after = peers
+        local.host.integrity.clean_after = peers
             .filter_map(|it| it.report.integrity.corruption)
             .collect();
     }

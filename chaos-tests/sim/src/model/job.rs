@@ -156,7 +156,7 @@ impl World {
         }
         let n = &mut self.nodes[node];
         if let (Some(data), Some(sidecar)) = (&mut n.disk.data, &n.sidecar) {
-            data.drop_unsafe_copies(&sidecar.local.slot_copies);
+            data.drop_unsafe_copies(&sidecar.local.slots.copies);
         }
         if !self.can_become_primary(node) || self.fault_chance(self.profile.job_fails_percent) {
             self.count("promotion failed");
@@ -253,7 +253,7 @@ impl World {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        if sidecar.local.job.is_some() || sidecar.local.starting {
+        if sidecar.local.job.is_some() || sidecar.local.run.starting {
             return;
         }
         let nonce = sidecar.me.nonce;

@@ -35,11 +35,11 @@ impl World {
             return;
         };
         let current = sidecar.holder.as_ref().map(LeaseHolder::epoch);
-        if epoch <= sidecar.local.resigned || current == Some(epoch) {
+        if epoch <= sidecar.local.epochs.resigned || current == Some(epoch) {
             return;
         }
         if let Some(old) = current {
-            sidecar.local.resigned = sidecar.local.resigned.max(old);
+            sidecar.local.epochs.resigned = sidecar.local.epochs.resigned.max(old);
         }
         self.bound_deadlines(node);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -136,7 +136,7 @@ impl World {
             return;
         };
         if let Some(holder) = sidecar.holder.take() {
-            sidecar.local.resigned = sidecar.local.resigned.max(holder.epoch());
+            sidecar.local.epochs.resigned = sidecar.local.epochs.resigned.max(holder.epoch());
         }
         sidecar.held_since = None;
     }
@@ -155,7 +155,7 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        let hung = sidecar.local.hung;
+        let hung = sidecar.local.run.hung;
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
         };

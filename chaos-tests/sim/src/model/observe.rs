@@ -129,7 +129,7 @@ impl World {
                 n.destroyed_at = Some(at);
                 n.wal_held_open = end.is_some();
             }
-        } else if sidecar.local.start_failures.count > 0 {
+        } else if sidecar.local.faults.start.count > 0 {
             let data = n.disk.data.as_ref();
             let own = n.disk.state.journal.iter().rev();
             let own = own.clone().find(|e| e.primary.as_ref() == Some(&n.name));
@@ -159,7 +159,7 @@ impl World {
         };
         let has_failed = sidecar.local.has_failed_inspection() && matches!(found, Data::Cluster(_));
         sidecar.local.set_data(found);
-        sidecar.local.unstarted = n.disk.data.as_ref().filter(|_| has_failed).map(|data| {
+        sidecar.local.wal.unstarted = n.disk.data.as_ref().filter(|_| has_failed).map(|data| {
             let mut position = data.position();
             position.fork_ids.clear();
             (data.system_identifier, position)
@@ -224,7 +224,7 @@ impl World {
                     .local
                     .health
                     .is_silent_too_long(since, postgres.writable, now)
-                    && !std::mem::replace(&mut sidecar.local.hung, true)
+                    && !std::mem::replace(&mut sidecar.local.run.hung, true)
                 {
                     self.count("PostgreSQL taken for hung");
                     self.mark_dirty(node);
@@ -250,6 +250,7 @@ impl World {
         // A shutdown ends the sidecar's session, which therefore sees none of its WAL.
         let last = sidecar
             .local
+            .run
             .probe
             .as_ref()
             .filter(|_| postgres.writable && postgres.stopping.is_some());
@@ -291,7 +292,7 @@ impl World {
             attaching,
         };
         let local = &mut sidecar.local;
-        let same = local.probe.as_ref().is_some_and(|old| {
+        let same = local.run.probe.as_ref().is_some_and(|old| {
             let old = Probe {
                 at: probe.at,
                 received: probe.received,
@@ -301,12 +302,12 @@ impl World {
                 ..old.clone()
             };
             let names = |p: &Probe| p.slots.iter().map(|s| s.name.clone()).collect::<Vec<_>>();
-            old == probe && local.probe.as_ref().map(names) == Some(names(&probe))
+            old == probe && local.run.probe.as_ref().map(names) == Some(names(&probe))
         });
-        let settled = local.settled.clone();
+        let settled = local.wal.settled.clone();
         local.record_probe(probe);
         if unseen {
-            local.settled = settled;
+            local.wal.settled = settled;
         }
         let report = sidecar.last_report.as_ref();
         if !same || report.is_some_and(|(it, _)| it.commit_stall().is_some()) {

@@ -23,7 +23,7 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        if sidecar.local.upstream.as_ref() == Some(&upstream) || sidecar.local.job.is_some() {
+        if sidecar.local.run.upstream.as_ref() == Some(&upstream) || sidecar.local.job.is_some() {
             return;
         }
         if let Some(HistoryEnd { timeline, .. }) =

@@ -36,9 +36,10 @@ impl World {
         let n = &self.nodes[node];
         let local = &n.sidecar.as_ref()?.local;
         let settled = local
+            .wal
             .settled
             .as_ref()
-            .filter(|_| local.unreplayed.is_none())?;
+            .filter(|_| local.wal.unreplayed.is_none())?;
         let known = n.disk.state.lineage.path_to(settled.timeline).is_some();
         (!known).then_some(settled.timeline)
     }
@@ -91,7 +92,7 @@ impl World {
     fn diverged_wal(&self, node: usize) -> Option<((Epoch, LostRange), u64)> {
         let n = &self.nodes[node];
         let state = &n.disk.state;
-        let settled = n.sidecar.as_ref()?.local.settled.as_ref()?;
+        let settled = n.sidecar.as_ref()?.local.wal.settled.as_ref()?;
         let lost = state
             .lineage
             .discarded_wal(settled, state.primary()?.timeline)?;

@@ -16,7 +16,7 @@ impl World {
         };
         let opened = n.disk.state.primary().filter(|record| record.opened);
         let epoch = opened.map(|record| record.epoch);
-        let epoch = epoch.filter(|epoch| sidecar.local.gate_open == Some(*epoch));
+        let epoch = epoch.filter(|epoch| sidecar.local.epochs.gate_open == Some(*epoch));
         if std::mem::replace(&mut sidecar.published, epoch) == epoch || epoch.is_none() {
             return;
         }

@@ -22,7 +22,7 @@ impl World {
         let has_upstream = n
             .sidecar
             .as_ref()
-            .is_some_and(|s| s.local.upstream.is_some());
+            .is_some_and(|s| s.local.run.upstream.is_some());
         if has_upstream && n.postgres.as_ref().is_some_and(|p| p.ignores_reloads) {
             self.count(RELOAD_IGNORED);
             return self.job_failed(node, "PostgreSQL takes no other settings");
@@ -112,7 +112,7 @@ impl World {
         }
         self.job_done(node, settled);
         let local = self.nodes[node].sidecar.as_ref().map(|it| &it.local);
-        let known = local.and_then(|it| it.settled.as_ref());
+        let known = local.and_then(|it| it.wal.settled.as_ref());
         if known.is_some_and(|it| it.fork_ids.len() > rows) {
             self.count("timeline switch proven by its stream");
         }

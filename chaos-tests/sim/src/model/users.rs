@@ -285,7 +285,7 @@ impl World {
             paused: pools_paused_for(&n.disk.state, reports.chain(own_report)),
             ..PoolReport::default()
         };
-        if !sidecar.local.pools.contains(&pool) {
+        if !sidecar.local.planned.pools.contains(&pool) {
             sidecar.local.set_pool_report(pool);
             self.schedule_sidecar(
                 node,

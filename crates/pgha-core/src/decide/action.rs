@@ -147,7 +147,7 @@ pub struct Decision {
     pub blocked: Vec<u64>,
     /// The data members to whose ports test connections are due, every [`super::LINK_TEST_INTERVAL`].
     pub tests_links: Vec<MemberName>,
-    /// The next value of [`super::Local::outranked_since`].
+    /// The next value of [`crate::decide::Leading::outranked_since`].
     pub outranked_since: Option<Mono>,
 }
 

@@ -20,11 +20,11 @@ impl Local {
     /// while it is down, so only that record proves it later.
     pub fn record_planned_stop(&mut self, state: &ClusterState, me: &MemberName) -> Option<Epoch> {
         let is_stopped = state.members.get(me).is_some_and(|it| it.tags.stopped);
-        self.planned_stop = match self.tree {
-            Tree::Primary { epoch, .. } if self.shutting_down || is_stopped => Some(epoch),
+        self.epochs.planned_stop = match self.tree {
+            Tree::Primary { epoch, .. } if self.planned.shutting_down || is_stopped => Some(epoch),
             _ => return None,
         };
-        self.planned_stop
+        self.epochs.planned_stop
     }
 
     /// The data directory, if it is unchanged since a planned stop.
@@ -51,7 +51,7 @@ pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> b
     let Some(epoch) = local.cleanly_stopped().and_then(|data| data.stopped_epoch) else {
         return false;
     };
-    let is_replaying_log = |applied: Epoch| applied < epoch && epoch <= local.adopted;
+    let is_replaying_log = |applied: Epoch| applied < epoch && epoch <= local.epochs.adopted;
     let last = match &state.phase {
         Phase::Primary(record) => Some(record).filter(|record| !is_mine(input, record)),
         Phase::Revoked(revoked) => revoked.previous.as_ref(),
@@ -62,7 +62,8 @@ pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> b
         true => input.raft.quorum || is_in_time || !state.settings.read_max_age().is_zero(),
         false => state.epoch <= epoch && is_replaying_log(record.epoch) && is_in_time,
     });
-    let can_lead = local.free_space != FreeSpace::Exhausted && !local.integrity.forbids_writes();
+    let can_lead =
+        local.host.free_space != FreeSpace::Exhausted && !local.host.integrity.forbids_writes();
     let needs_standby = state.source.is_some() || state.cutover_in_progress().is_some();
     if !may_be_elected || !can_lead || needs_standby {
         return false;

@@ -25,15 +25,15 @@ const NEW_CLUSTER_LSN_MAX: Lsn = Lsn(64 << 20);
 /// Whose turn it is, as the primary sees it.
 pub(super) fn current_turn(input: &Input<'_>) -> Option<MemberName> {
     let record = input.state.primary()?;
-    let serves =
-        input.local.gate_open == Some(record.epoch) || is_waiting_for_standbys(input, record);
+    let serves = input.local.epochs.gate_open == Some(record.epoch)
+        || is_waiting_for_standbys(input, record);
     let serves = serves && record.node == input.me.name;
-    let end = input.local.probe.as_ref().map(|probe| probe.received);
+    let end = input.local.run.probe.as_ref().map(|probe| probe.received);
     if !serves {
         return None;
     }
     let clones_in_parallel = is_new_cluster(record, end);
-    if let Some((name, since)) = &input.local.clone_turn
+    if let Some((name, since)) = &input.local.epochs.clone_turn
         && let Some(report) = input.live_report(name)
     {
         let is_between = matches!(
@@ -49,7 +49,7 @@ pub(super) fn current_turn(input: &Input<'_>) -> Option<MemberName> {
             return Some(name.clone());
         }
     }
-    let last = input.local.clone_turn.as_ref().map(|(name, _)| name);
+    let last = input.local.epochs.clone_turn.as_ref().map(|(name, _)| name);
     let find = |may: fn(&MemberReport) -> bool| {
         let members = || input.state.members.keys();
         let later = members().filter(|name| Some(*name) > last);
@@ -98,6 +98,7 @@ const UNPROVEN_DELAY: Duration = Duration::from_secs(60);
 pub(super) fn wait_after_unproven_clones(input: &Input<'_>, decision: &mut Decision) -> bool {
     let local = input.local;
     let unproven = local
+        .faults
         .unproven_clones
         .filter(|(count, _)| *count >= UNPROVEN_MAX);
     let Some((count, began)) = unproven.filter(|_| !local.requests.has_manual_reinit()) else {
@@ -122,8 +123,8 @@ const REPLAY_LAG_MAX: u64 = 64 << 20;
 /// Whether to clone this replica instead of its upstream, whose WAL ends at `end`. After a clone
 /// that failed or never streamed, no replica is tried again.
 pub(super) fn is_clone_source(input: &Input<'_>, report: &MemberReport, end: Option<Lsn>) -> bool {
-    let failure = input.local.failed.as_ref();
-    let has_failed = input.local.unproven_clones.is_some()
+    let failure = input.local.faults.job.as_ref();
+    let has_failed = input.local.faults.unproven_clones.is_some()
         || failure.is_some_and(|it| matches!(it.kind, JobKind::Clone { .. }));
     let member = input.state.members.get(&report.name);
     let lag = report

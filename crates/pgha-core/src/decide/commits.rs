@@ -37,7 +37,7 @@ fn timeout(input: &Input<'_>) -> Duration {
     input.state.settings.lease().hold_after()
         + FAILURE_MEMORY
         + RELAY_MARGIN
-        + input.local.latency * 2
+        + input.local.host.latency * 2
 }
 
 /// What this member reports of its commits, if it is a primary and they do not complete.
@@ -55,7 +55,7 @@ pub(super) fn stall(input: &Input<'_>) -> Option<CommitStall> {
 /// Whether clients wait for the standbys, in their commits or for the primary to open.
 fn waits_for_standbys(input: &Input<'_>) -> bool {
     let setting = input.local.synchronous.synchronous_commit.as_deref();
-    input.local.gate_open.is_none() || setting.is_none_or(waits_for_replicas)
+    input.local.epochs.gate_open.is_none() || setting.is_none_or(waits_for_replicas)
 }
 
 /// Ends the epoch if commits are blocked and another member could do better. Returns true while
@@ -65,7 +65,7 @@ pub(super) fn step_down(
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) -> bool {
-    let mode = match input.local.stepped_down {
+    let mode = match input.local.epochs.stepped_down {
         Some((epoch, mode)) if epoch == record.epoch => mode,
         _ => {
             let Some(mode) = due_stop(input) else {
@@ -113,7 +113,7 @@ fn may_step_down(input: &Input<'_>) -> bool {
         .take_while(|it| it.cause.is_step_down());
     let own = in_a_row.filter(|it| it.previous_primary.as_ref() == Some(&input.me.name));
     !state.paused
-        && local.stopping.is_none()
+        && local.run.stopping.is_none()
         && !local.synchronous.wait.awaits_replay
         && waits_for_standbys(input)
         && input.now >= input.since.phase + step_down_backoff(own.count())
@@ -157,7 +157,7 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
     };
     let mut offers = input.fresh_reports().flat_map(|it| offers_in(input, it));
     let may_be_replaced = may_step_down(input) && offers.any(counts);
-    let is_leaving = local.shutting_down || local.stopping.is_some();
+    let is_leaving = local.planned.shutting_down || local.run.stopping.is_some();
     let stays = |name: &MemberName| {
         *name == input.me.name || input.fresh(name).is_some_and(|it| !it.shutting_down)
     };

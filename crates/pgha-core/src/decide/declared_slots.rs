@@ -123,7 +123,7 @@ pub(super) fn created(input: &Input<'_>) -> Vec<SlotMade> {
         is_complete && !is_known && declared.is_some_and(|it| slot.matches(it))
     };
     let describe = |slot: &UserSlot| {
-        let own = input.local.slots_made.get(&slot.name).map(|it| it.from);
+        let own = input.local.run.slots_made.get(&slot.name).map(|it| it.from);
         SlotMade {
             slot: slot.name.clone(),
             node: input.me.name.clone(),
@@ -254,7 +254,12 @@ pub(super) fn logical_slot_kinds(input: &Input<'_>) -> BTreeMap<String, (u32, St
 
 /// The declared slots that exist here as declared, and have their WAL.
 fn intact<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a UserSlot> {
-    let slots = input.local.probe.iter().flat_map(|probe| &probe.user_slots);
+    let slots = input
+        .local
+        .run
+        .probe
+        .iter()
+        .flat_map(|probe| &probe.user_slots);
     slots.filter(|slot| {
         let declared = input
             .state
@@ -280,7 +285,7 @@ pub(super) fn needed(input: &Input<'_>) -> BTreeSet<String> {
             .filter(|slot| !slot.lost_in_recovery);
         !declared.is_physical()
             && !has_existed(input.state, name)
-            && input.local.slot_error.is_none()
+            && input.local.slots.error.is_none()
             && there.all(|slot| slot.name != **name)
     };
     let coming = input.state.settings.declared_slots().filter(is_coming);
@@ -296,7 +301,7 @@ pub(super) fn usable(input: &Input<'_>) -> BTreeSet<String> {
         .and_then(|record| input.live_report(&record.node));
     let is_usable = |slot: &&UserSlot| {
         if slot.logical {
-            return slot.synced || input.local.slot_copies.is_usable(&slot.name);
+            return slot.synced || input.local.slots.copies.is_usable(&slot.name);
         }
         let mut originals = primary.iter().flat_map(|report| &report.declared);
         let needed = originals
@@ -312,7 +317,7 @@ pub(super) fn usable(input: &Input<'_>) -> BTreeSet<String> {
 }
 
 fn primary_probe<'a>(input: &'a Input<'_>) -> Option<&'a Probe> {
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     probe.filter(|probe| !probe.in_recovery)
 }
 
@@ -382,7 +387,12 @@ pub(super) fn reconcile_replica(
 
 /// Drops the slots that a standby cluster had here before this cluster became one itself.
 pub(super) fn drop_standby_cluster_slots(input: &Input<'_>, decision: &mut Decision) {
-    let slots = input.local.probe.iter().flat_map(|probe| &probe.user_slots);
+    let slots = input
+        .local
+        .run
+        .probe
+        .iter()
+        .flat_map(|probe| &probe.user_slots);
     let left = slots.filter(|slot| Source::is_slot(&slot.name) && !slot.active);
     let drop: Vec<_> = left.map(|slot| slot.name.clone()).collect();
     if !drop.is_empty() {
@@ -429,6 +439,7 @@ fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: 
             let original = primary.declared.iter().find(|it| it.name == slot.name);
             input
                 .local
+                .run
                 .probe
                 .as_ref()
                 .zip(original.and_then(|it| it.restart_lsn))

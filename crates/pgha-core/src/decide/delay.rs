@@ -12,7 +12,12 @@ const WORK_MAX: Duration = Duration::from_secs(2);
 
 /// Whether the standby has no WAL receiver because replay is waiting for its delay.
 pub(super) fn is_waiting(input: &Input<'_>) -> bool {
-    let seen = input.local.probe.as_ref().zip(input.local.delayed_at);
+    let seen = input
+        .local
+        .run
+        .probe
+        .as_ref()
+        .zip(input.local.stream.delayed_at);
     seen.is_some_and(|(probe, at)| probe.receiver.is_none() && probe.at < at + WORK_MAX)
 }
 

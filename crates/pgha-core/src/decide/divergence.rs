@@ -18,14 +18,15 @@ pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> b
         OnDivergence::Rewind => false,
         OnDivergence::Wait => true,
     };
-    let is_unstarted = local.unstarted.is_some()
-        && local.settled.is_none()
+    let is_unstarted = local.wal.unstarted.is_some()
+        && local.wal.settled.is_none()
         && matches!(local.data, Data::Cluster(_));
     if !waits || input.settled_position().is_none() && !is_unstarted {
         return false;
     }
     let ranges = local.diverged_wal(state);
     let counted = local
+        .wal
         .diverged_commits
         .as_ref()
         .filter(|(of, _)| *of == ranges);

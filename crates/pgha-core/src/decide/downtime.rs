@@ -16,18 +16,18 @@ const JITTER: Duration = Duration::from_millis(20);
 /// Members report at least this often.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// The next value of [`super::Local::last_writable`], which the caller stores after each decision.
+/// The next value of [`crate::decide::Epochs::last_writable`], which the caller stores after each decision.
 pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable> {
-    let (local, mut last) = (input.local, input.local.last_writable);
+    let (local, mut last) = (input.local, input.local.epochs.last_writable);
     if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Serving)
         && let Some(at) = stopped_at(input, why, own.epoch)
     {
         // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
         let was_frozen = at.since(own.at) >= STALL_MIN;
         // Clients that a pooler or proxy holds have waited since the last commit of the drain.
-        let committed_at = local.wal_advanced_at.max(local.synchronous.unblocked_at);
-        let requested_at = local.stopping.map(|(_, at)| at);
-        let drain = local.draining_since.or(requested_at);
+        let committed_at = local.wal.advanced_at.max(local.synchronous.unblocked_at);
+        let requested_at = local.run.stopping.map(|(_, at)| at);
+        let drain = local.planned.draining_since.or(requested_at);
         let drained = drain.map(|since| since.max(committed_at));
         let at = drained.map_or(at, |drained| drained.min(at));
         own.at = if was_frozen { own.at } else { at };
@@ -46,6 +46,7 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         }
     }
     let Some(epoch) = local
+        .epochs
         .gate_open
         .filter(|it| stopped_at(input, why, *it).is_none())
     else {
@@ -65,7 +66,12 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
 
 /// Wakes when a silent PostgreSQL counts as stalled. If it exits, its last probe is forgotten.
 pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
-    if let Some(probe) = input.local.gate_open.and(input.local.probe.as_ref()) {
+    if let Some(probe) = input
+        .local
+        .epochs
+        .gate_open
+        .and(input.local.run.probe.as_ref())
+    {
         decision.wake(input.now, probe.at + STALL_MIN);
     }
 }
@@ -84,7 +90,7 @@ pub(super) fn report(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
 /// Since when this member cannot acknowledge commits of `epoch`. `None` while it can.
 fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> {
     let (local, now, set) = (input.local, input.now, input.state.sync_set());
-    let probe = local.probe.as_ref();
+    let probe = local.run.probe.as_ref();
     let standbys = probe.map(|it| {
         it.senders
             .iter()
@@ -93,16 +99,19 @@ fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> 
     });
     // PostgreSQL may have hung between the last probe and the opening or reopening of the gate.
     let reopened_at = local.lease.last_gap.map(|gap| gap.ended);
-    let is_stopping = local.stopping.is_some() || why.state == MemberState::Stopping;
-    let serves = local.gate_open == Some(epoch)
-        && probe.map(|it| it.at) >= local.gate_opened_at.max(reopened_at)
+    let is_stopping = local.run.stopping.is_some() || why.state == MemberState::Stopping;
+    let serves = local.epochs.gate_open == Some(epoch)
+        && probe.map(|it| it.at) >= local.epochs.gate_opened_at.max(reopened_at)
         && local.lease.holds(epoch)
-        && (!is_stopping || local.is_stop_delayed)
+        && (!is_stopping || local.run.is_stop_delayed)
         && standbys >= Some(set.count());
     let deadlines = local.lease.deadlines.filter(|_| local.lease.epoch == epoch);
     let causes = [
         (!serves).then_some(now),
-        local.failing_since.filter(|_| local.tree == Tree::Empty),
+        local
+            .faults
+            .failing_since
+            .filter(|_| local.tree == Tree::Empty),
         deadlines.map(|at| at.hold).filter(|at| *at <= now),
         probe
             .map(|it| it.at)
@@ -122,7 +131,7 @@ fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
     let renewed = renewed_at(input, reported.epoch);
     let (at, basis) = match reported.basis {
         Basis::Serving => {
-            let known = input.local.last_writable.map(|it| it.at);
+            let known = input.local.epochs.last_writable.map(|it| it.at);
             let at = renewed
                 .max(known)
                 .filter(|at| (heard..next_report).contains(at));

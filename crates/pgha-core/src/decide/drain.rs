@@ -16,8 +16,9 @@ pub const IDLE_MIN: Duration = Duration::from_secs(1);
 pub(super) fn wait_for_proxies(input: &Input<'_>, decision: &mut Decision) -> bool {
     let local = input.local;
     decision.drains_proxies = true;
-    let until = local.draining_since.unwrap_or(input.now) + DRAIN_TIMEOUT;
-    let waits = local.has_proxy_sessions && local.stopping.is_none() && input.now < until;
+    let until = local.planned.draining_since.unwrap_or(input.now) + DRAIN_TIMEOUT;
+    let waits =
+        local.planned.has_proxy_sessions && local.run.stopping.is_none() && input.now < until;
     if waits {
         decision.wake(input.now, until);
     }
@@ -30,9 +31,9 @@ pub(super) fn wait_for_other_shutdowns(input: &Input<'_>, decision: &mut Decisio
     const LINGER: Duration = Duration::from_secs(1);
     let (local, set) = (input.local, input.state.sync_set());
     let stays = |name: &_| input.fresh(name).is_some_and(|it| !it.shutting_down);
-    let until = local.draining_since.unwrap_or(input.now) + LINGER;
+    let until = local.planned.draining_since.unwrap_or(input.now) + LINGER;
     let waits = input.now < until
-        && local.stopping.is_none()
+        && local.run.stopping.is_none()
         && set.count() > 0
         && set.lists(&input.me.name)
         && !set.names().iter().any(stays)
@@ -58,9 +59,9 @@ impl Local {
             self.record_idle_drain(now);
         }
         if decision.drains_proxies {
-            self.draining_since.get_or_insert(now);
-        } else if self.stopping.is_none() {
-            self.draining_since = None;
+            self.planned.draining_since.get_or_insert(now);
+        } else if self.run.stopping.is_none() {
+            self.planned.draining_since = None;
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {
             close_gate(input, decision);
             false
         }
-        Tree::Standby { .. } | Tree::Primary { .. } if input.local.data_removed => {
+        Tree::Standby { .. } | Tree::Primary { .. } if input.local.last_run.data_removed => {
             fence_without_data(input, decision)
         }
         Tree::Standby { .. } => fence_manual_promotion(input, decision),
@@ -41,7 +41,7 @@ fn fence_without_data(input: &Input<'_>, decision: &mut Decision) -> bool {
 
 /// If no process of an epoch's PostgreSQL is left, releases that epoch and never renews it again.
 fn release_lease(input: &Input<'_>, decision: &mut Decision) {
-    let Some(releasable) = &input.local.releasable else {
+    let Some(releasable) = &input.local.epochs.releasable else {
         return;
     };
     if !matches!(input.local.tree, Tree::Empty) {
@@ -54,7 +54,7 @@ fn release_lease(input: &Input<'_>, decision: &mut Decision) {
         .handover
         .as_ref()
         .is_some_and(|h| h.epoch == releasable.epoch)
-        || input.local.stepped_down == Some((releasable.epoch, StopMode::Fast));
+        || input.local.epochs.stepped_down == Some((releasable.epoch, StopMode::Fast));
     let overdue = releasable.at + SHUTDOWN_READ_TIMEOUT;
     if planned && matches!(input.local.data, Data::Unknown) && input.now < overdue {
         return decision.wake(input.now, overdue);
@@ -62,7 +62,7 @@ fn release_lease(input: &Input<'_>, decision: &mut Decision) {
     if input.local.lease.epoch == releasable.epoch {
         decision.act(Action::DropLease);
     }
-    let why = if input.local.data_removed {
+    let why = if input.local.last_run.data_removed {
         "its data directory was removed".to_owned()
     } else {
         releasable.cause.clone()
@@ -79,6 +79,7 @@ fn fence_manual_promotion(input: &Input<'_>, decision: &mut Decision) -> bool {
     close_gate(input, decision);
     if input
         .local
+        .run
         .probe
         .as_ref()
         .is_none_or(|probe| probe.in_recovery)
@@ -112,16 +113,16 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
         decision.act(Action::DropLease);
     }
     // A PostgreSQL that hangs or is suspended handles no signal.
-    let runs = !input.local.hung && deadlines.is_some_and(|at| input.now < at.close);
+    let runs = !input.local.run.hung && deadlines.is_some_and(|at| input.now < at.close);
     let mode = if runs {
         StopMode::Immediate
     } else {
         StopMode::Kill
     };
     stop(input, mode, decision);
-    let reason = if input.local.hung {
+    let reason = if input.local.run.hung {
         Reason::Hung
-    } else if input.local.adopted > epoch {
+    } else if input.local.epochs.adopted > epoch {
         Reason::Superseded
     } else {
         Reason::LeaseLost
@@ -134,7 +135,7 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
 /// lease, or because the next epoch reinstates it.
 pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
     let local = input.local;
-    let is_stopping = local.hung || local.shutting_down || local.stopping.is_some();
+    let is_stopping = local.run.hung || local.planned.shutting_down || local.run.stopping.is_some();
     let member = input.state.members.get(&input.me.name);
     let is_wanted = member.is_some_and(|member| !member.tags.stopped);
     if is_stopping || !is_wanted || input.state.source.is_some() {
@@ -146,7 +147,7 @@ pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
         Phase::Primary(record) if record.epoch == epoch => pursues(epoch),
         Phase::Primary(record) => {
             record.kind == StartKind::Reinstatement
-                && (pursues(record.epoch) || local.resigned < record.epoch)
+                && (pursues(record.epoch) || local.epochs.resigned < record.epoch)
         }
         Phase::Revoked(revoked) => revoked.previous.as_ref().is_some_and(|previous| {
             let has_served = previous.opened || has_opened_late(input, revoked);
@@ -160,14 +161,14 @@ pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
 /// reinstatement then records the opening (P11).
 pub(super) fn has_opened_late(input: &Input<'_>, revoked: &Revoked) -> bool {
     let serves = |previous: &PrimaryRecord| {
-        input.local.gate_open == Some(previous.epoch)
+        input.local.epochs.gate_open == Some(previous.epoch)
             || synchronous::is_waiting_for_standbys(input, previous)
     };
     matches!(revoked.cause, Cause::Expired { .. }) && revoked.previous.as_ref().is_some_and(serves)
 }
 
 fn close_gate(input: &Input<'_>, decision: &mut Decision) {
-    if input.local.gate_open.is_some() {
+    if input.local.epochs.gate_open.is_some() {
         decision.act(Action::CloseGate);
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn wait_for_slot_copies(
     decision: &mut Decision,
 ) -> bool {
     decision.blocked.push(record.index);
-    input.local.blocked.total(record.index) < SLOT_COPY_TIMEOUT
+    input.local.leader.blocked.total(record.index) < SLOT_COPY_TIMEOUT
 }
 
 /// Carries out a planned change of primary. Returns false if it is too late to begin.
@@ -33,7 +33,7 @@ pub(super) fn hand_over(
     decision: &mut Decision,
 ) -> bool {
     let local = input.local;
-    if local.stopping.is_none() {
+    if local.run.stopping.is_none() {
         let deadline = deadline(input, handover);
         decision.wake(input.now, deadline);
         if input.now >= deadline {
@@ -45,7 +45,7 @@ pub(super) fn hand_over(
         }
         if prepare(input, record, handover, decision) {
             decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
-            let serves = local.gate_open == Some(handover.epoch);
+            let serves = local.epochs.gate_open == Some(handover.epoch);
             if serves {
                 synchronous::configure(input, decision);
             }
@@ -60,7 +60,10 @@ pub(super) fn hand_over(
 
 /// When the primary gives up a handover for which it has not begun to stop.
 fn deadline(input: &Input<'_>, handover: &Handover) -> Mono {
-    let since = input.since.handover.max(input.local.shutdown_progress_at);
+    let since = input
+        .since
+        .handover
+        .max(input.local.planned.shutdown_progress_at);
     since + Duration::from_millis(handover.deadline_ms)
 }
 
@@ -82,13 +85,13 @@ fn prepare(
     decision: &mut Decision,
 ) -> bool {
     let local = input.local;
-    if local.prepared != Some(handover.index) {
+    if local.planned.prepared != Some(handover.index) {
         preparation::checkpoint(input, handover, decision);
         return true;
     }
     // Idle sessions that have left stay away.
-    decision.drains_idle =
-        local.preparation.fewest_processes.is_some() && local.draining_since.is_none();
+    decision.drains_idle = local.planned.preparation.fewest_processes.is_some()
+        && local.planned.draining_since.is_none();
     let successors = successors(input, record, handover);
     // Without a successor, the primary would stop only to be re-elected after an outage.
     let can_hand_over = match input.state.cutover_in_progress() {
@@ -100,9 +103,9 @@ fn prepare(
                 || input.state.source.is_some()
         }
     };
-    let pending = if !can_hand_over && !local.shutting_down {
+    let pending = if !can_hand_over && !local.planned.shutting_down {
         Some("no reachable replica can be promoted right now".to_owned())
-    } else if local.draining_since.is_none() {
+    } else if local.planned.draining_since.is_none() {
         preparation::advance(input, handover, &successors, decision)
     } else {
         None
@@ -137,12 +140,14 @@ impl Local {
     /// Records the state of one port's running pooler.
     pub fn set_pool_report(&mut self, report: PoolReport) {
         self.remove_pool_report(report.read_only);
-        self.pools.push(report);
+        self.planned.pools.push(report);
     }
 
     /// Records that one port's pooler is not running.
     pub fn remove_pool_report(&mut self, read_only: bool) {
-        self.pools.retain(|pool| pool.read_only != read_only);
+        self.planned
+            .pools
+            .retain(|pool| pool.read_only != read_only);
     }
 }
 
@@ -155,12 +160,12 @@ fn wait_for_poolers(input: &Input<'_>, handover: &Handover, decision: &mut Decis
         .filter_map(|name| input.live_report(name));
     let mut pools = living
         .flat_map(|report| &report.pools)
-        .chain(&input.local.pools);
+        .chain(&input.local.planned.pools);
     let is_busy = |pool: &PoolReport| !pool.read_only && pool.paused != Some(handover.index);
     if !pools.any(is_busy) {
         return false;
     }
-    let pausing = input.local.pausing.as_ref();
+    let pausing = input.local.planned.pausing.as_ref();
     let Some((_, since)) = pausing.filter(|(index, _)| *index == handover.index) else {
         decision.act(Action::PausePools(handover.index));
         return true;

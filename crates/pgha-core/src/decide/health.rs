@@ -42,7 +42,7 @@ pub(super) fn step_down(
 ) -> bool {
     let (local, may) = (input.local, !input.state.paused);
     if local.health.disk() == DiskState::Hung {
-        if may && local.abandoned.is_none() && has_successor(input, record) {
+        if may && local.run.abandoned.is_none() && has_successor(input, record) {
             decision.act(Action::Abandon);
         }
         return false;
@@ -86,7 +86,7 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
             && !report.shutting_down
     });
     let answering: Vec<_> = answering.collect();
-    let end = input.local.probe.as_ref().map(|probe| probe.received);
+    let end = input.local.run.probe.as_ref().map(|probe| probe.received);
     // This member may hear too few of the replicas to judge.
     let mut offers = input
         .fresh_reports()
@@ -133,11 +133,11 @@ pub(super) fn restart_replica(
         true => report.name > input.me.name && report.upstream.is_some(),
         false => report.state == MemberState::Streaming,
     };
-    let last = local.restarted_for_logins;
+    let last = local.faults.restarted_for_logins;
     let is_due = local.health.login_problem().is_some()
         && input.raft.quorum
         && !input.state.paused
-        && local.probe.is_some()
+        && local.run.probe.is_some()
         && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
         && live_reports(input).all(allows_restart);
     if !is_due && !local.is_stopping_for_logins() {
@@ -159,6 +159,7 @@ fn live_reports<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a MemberRepo
 pub(super) fn describe(input: &Input<'_>, decision: &mut Decision) {
     let (local, why) = (input.local, &mut decision.why);
     let disk = local
+        .run
         .abandoned
         .as_deref()
         .or_else(|| local.health.disk_problem());
@@ -169,14 +170,14 @@ pub(super) fn describe(input: &Input<'_>, decision: &mut Decision) {
             (why.state, why.reason) = (MemberState::Failed, Some(Reason::Hung));
         }
         why.detail = Some(problem);
-    } else if why.detail.is_none() && local.gate_open.is_none() {
+    } else if why.detail.is_none() && local.epochs.gate_open.is_none() {
         why.detail = progress(input);
     }
 }
 
 /// How far recovery is, while PostgreSQL takes no sessions or is being promoted.
 fn progress(input: &Input<'_>) -> Option<String> {
-    let Some(probe) = &input.local.probe else {
+    let Some(probe) = &input.local.run.probe else {
         return input.local.health.step().map(str::to_owned);
     };
     let record = becoming_primary(input).filter(|_| probe.in_recovery)?;
@@ -195,16 +196,21 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
     let advances = |record| health.has_advanced_within(stall_timeout(record), input.now);
     HealthReport {
         disk: health.disk(),
-        logins_fail: health.logins_fail() || local.down_for_logins,
+        logins_fail: health.logins_fail() || local.faults.down_for_logins,
         advances: becoming_primary(input).is_some_and(advances) || handover::is_advancing(input),
         store_stalls: input.store_stalls(),
         is_late: local
+            .run
             .probe
             .as_ref()
             .is_some_and(|it| input.now >= it.at + LATE_AFTER)
             || health.io_pending() >= LATE_AFTER
             || health.wal_stalled_since(LATE_AFTER).is_some(),
-        replay_blocked: local.probe.as_ref().is_some_and(|it| it.is_replay_blocked),
+        replay_blocked: local
+            .run
+            .probe
+            .as_ref()
+            .is_some_and(|it| it.is_replay_blocked),
     }
 }
 
@@ -213,8 +219,8 @@ impl Local {
     /// disk comes back.
     pub fn abandon(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
-            self.abandoned = self.health.disk_problem().map(str::to_owned);
-            self.set_hung(self.hung);
+            self.run.abandoned = self.health.disk_problem().map(str::to_owned);
+            self.set_hung(self.run.hung);
         }
     }
 
@@ -222,13 +228,14 @@ impl Local {
     pub fn health_cause(&self) -> Option<String> {
         let logins = self.is_stopping_for_logins().then(|| NO_LOGINS.to_owned());
         let steps_down = self
+            .epochs
             .stepped_down
-            .filter(|(epoch, _)| self.served == Some(*epoch));
+            .filter(|(epoch, _)| self.epochs.served == Some(*epoch));
         let commits = steps_down.map(|_| Cause::COMMITS_BLOCKED.to_owned());
-        self.abandoned.clone().or(logins).or(commits)
+        self.run.abandoned.clone().or(logins).or(commits)
     }
 
     fn is_stopping_for_logins(&self) -> bool {
-        self.stopping.is_some() && self.down_for_logins
+        self.run.stopping.is_some() && self.faults.down_for_logins
     }
 }

@@ -73,7 +73,7 @@ impl<'a> Input<'a> {
 
     /// See [`crate::health::HealthReport::store_stalls`].
     pub(super) fn store_stalls(&self) -> bool {
-        self.local.store_fsync >= STORE_STALL_MIN + self.local.latency
+        self.local.host.store_fsync >= STORE_STALL_MIN + self.local.host.latency
     }
 
     /// When this voter reports the holder as silent, unless a renewal arrives.
@@ -107,12 +107,12 @@ impl<'a> Input<'a> {
     /// may hold a newer timeline or fork id that is not visible yet, and the data would wrongly
     /// count as diverged.
     pub(super) fn settled_position(&self) -> Option<&Position> {
-        let settled = self.local.settled.as_ref()?;
+        let settled = self.local.wal.settled.as_ref()?;
         let may_change = |unreplayed: Unreplayed| match self.state.fitness(&self.me.name, settled) {
             Fitness::OnHistory | Fitness::Diverged { .. } => unreplayed.history_ahead,
             Fitness::Unfit { .. } => true,
         };
-        (!self.local.unreplayed.is_some_and(may_change)).then_some(settled)
+        (!self.local.wal.unreplayed.is_some_and(may_change)).then_some(settled)
     }
 }
 

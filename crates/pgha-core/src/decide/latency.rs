@@ -9,7 +9,7 @@ use crate::report::Facts;
 const ROUND_TRIPS: u32 = 4;
 const FSYNCS: u32 = 4;
 
-/// The value for [`super::Local::latency`], from the measurements of the members that answer.
+/// The value for [`crate::decide::Host::latency`], from the measurements of the members that answer.
 ///
 /// The farthest member counts, as it may have the most WAL. Of the disks the median counts: one
 /// that hangs must not delay its own replacement.

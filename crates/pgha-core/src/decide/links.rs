@@ -7,7 +7,7 @@ use super::{Decision, Input};
 use crate::report::Links;
 use crate::state::Phase;
 
-/// A test connection fails after this time plus [`super::Local::latency`]. TCP repeats a lost SYN
+/// A test connection fails after this time plus [`crate::decide::Host::latency`]. TCP repeats a lost SYN
 /// only after a second, so this shows packet loss too.
 pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a failed test counts, from its start.
@@ -34,8 +34,9 @@ pub(super) fn report(input: &Input<'_>) -> Links {
         relayed = relayed.max(report.links.offer.as_ref());
     }
     links.relayed = relayed.cloned();
-    let failures = input.local.failed_connections.iter();
-    let recent = failures.filter(|(_, at)| input.now < **at + FAILURE_MEMORY + input.local.latency);
+    let failures = input.local.host.failed_connections.iter();
+    let recent =
+        failures.filter(|(_, at)| input.now < **at + FAILURE_MEMORY + input.local.host.latency);
     links.failing = recent.map(|(port, _)| port.clone()).collect();
     links
 }
@@ -46,8 +47,8 @@ pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
     for peer in input.peers.values() {
         decision.wake(input.now, peer.at + state.settings.lease().lease() / 2);
     }
-    for at in input.local.failed_connections.values() {
-        decision.wake(input.now, *at + FAILURE_MEMORY + input.local.latency);
+    for at in input.local.host.failed_connections.values() {
+        decision.wake(input.now, *at + FAILURE_MEMORY + input.local.host.latency);
     }
     let is_in_doubt = match &state.phase {
         Phase::Primary(record) => {

@@ -67,7 +67,8 @@ pub(super) fn keep_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
             decision.set_state(Role::None, MemberState::Stopping, reason);
         }
         Tree::Primary { epoch, .. } => {
-            let may_wait = reason == Reason::StoppedByOperator && input.local.gate_open.is_some();
+            let may_wait =
+                reason == Reason::StoppedByOperator && input.local.epochs.gate_open.is_some();
             if may_wait && wait_for_proxies(input, decision) {
                 decision.set_state(Role::Primary, MemberState::Running, reason);
                 return true;
@@ -111,10 +112,10 @@ pub(super) fn restart_if_requested(input: &Input<'_>, decision: &mut Decision) -
 /// new WAL receiver loads the new `libpqwalreceiver.so`, which the old server may refuse. Returns
 /// true while it stops.
 pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut Decision) -> bool {
-    if !input.local.binary_replaced || !input.raft.quorum || input.state.paused {
+    if !input.local.run.binary_replaced || !input.raft.quorum || input.state.paused {
         return false;
     }
-    let due = detached + RECEIVER_TIMEOUT + input.local.latency;
+    let due = detached + RECEIVER_TIMEOUT + input.local.host.latency;
     decision.wake(input.now, due);
     if input.now < due {
         return false;
@@ -130,7 +131,7 @@ pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut
 /// an operator may have stopped it manually for maintenance.
 pub(super) fn leave_stopped_while_paused(input: &Input<'_>, decision: &mut Decision) -> bool {
     let is_left = input.state.paused
-        && input.local.left_stopped
+        && input.local.last_run.left_stopped
         && !input.state.operations.is_starting(&input.me.name);
     if is_left && matches!(input.local.data, Data::Cluster(_)) {
         decision.set_state(Role::None, MemberState::Stopped, Reason::Paused);

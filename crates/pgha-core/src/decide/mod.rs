@@ -60,10 +60,11 @@ pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
 pub use links::{LINK_TEST_TIMEOUT, link_test_interval};
 pub use local::{
-    AbandonedRecord, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
-    Local, LocalGrant, ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender,
-    SlotComparison, SlotCopies, SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream,
-    UserSlot,
+    AbandonedRecord, Data, DataCluster, DeclaredSlots, Epochs, Failures, Faults, Host, Job,
+    JobDone, JobFailure, JobKind, LastRun, Leading, LeaseView, Local, LocalGrant, ObservedSource,
+    Planned, Preparation, Probe, Receivers, Releasable, Requests, Run, Sender, ShadowData,
+    SlotComparison, SlotCopies, SlotError, StopMode, Stream, Synchronized, Tree, Unreplayed,
+    Upstream, UserSlot, Wal,
 };
 pub use phase_tracker::PhaseTracker;
 pub use plan::unsettled_replication;
@@ -92,7 +93,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Decides what this member does now, and why.
 pub fn decide(input: &Input<'_>) -> Decision {
     let mut decision = Decision::idle(input.now + POLL_INTERVAL);
-    if input.state.epoch > input.local.adopted {
+    if input.state.epoch > input.local.epochs.adopted {
         decision.act(Action::Adopt(input.state.epoch));
     }
     if input.me.kind == MemberKind::Witness {
@@ -102,7 +103,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         replay_conflict::resolve(input, &mut decision);
         delay::describe(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
-        if input.local.hung && is_standby && decision.why.role == Role::Replica {
+        if input.local.run.hung && is_standby && decision.why.role == Role::Replica {
             // The last probe result is stale.
             decision.set_state(Role::None, MemberState::Failed, Reason::Hung);
         }
@@ -119,7 +120,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
 }
 
 fn reconcile(input: &Input<'_>, decision: &mut Decision) {
-    if input.local.shutting_down && stop_for_shutdown(input, decision) {
+    if input.local.planned.shutting_down && stop_for_shutdown(input, decision) {
         return;
     }
     if wait_for_data_replacement(input, decision)
@@ -269,14 +270,14 @@ fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
 /// Requests a stop, escalating the mode if the previous request has timed out.
 fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     let mut mode = mode;
-    if let Some((requested, at)) = input.local.stopping {
+    if let Some((requested, at)) = input.local.run.stopping {
         let (local, health) = (input.local, &input.local.health);
         let (harder, deadline) = match requested {
             StopMode::Fast => {
-                let since = health.wait_start(at.max(local.shutdown_progress_at));
+                let since = health.wait_start(at.max(local.planned.shutdown_progress_at));
                 (
                     StopMode::Immediate,
-                    since + health.with_flushes(FAST_STOP_TIMEOUT) + local.latency,
+                    since + health.with_flushes(FAST_STOP_TIMEOUT) + local.host.latency,
                 )
             }
             StopMode::Immediate | StopMode::Kill => (StopMode::Kill, at + IMMEDIATE_STOP_TIMEOUT),
@@ -312,7 +313,7 @@ fn wait_for_job_backoff(input: &Input<'_>, kind: &JobKind, decision: &mut Decisi
     let shares_backoff = |failure: &JobFailure| {
         failure.count > 2 && failure.kind.replaces_data() && kind.replaces_data()
     };
-    let failed = input.local.failed.as_ref();
+    let failed = input.local.faults.job.as_ref();
     let Some(failure) = failed.filter(|failure| failure.kind == *kind || shares_backoff(failure))
     else {
         return false;
@@ -341,7 +342,7 @@ fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut D
     if let Some(until) = start_backoff_until(input) {
         decision.wake(input.now, until);
         decision.why.reason = Some(Reason::StartFailed);
-        decision.why.detail = Some(input.local.start_failures.detail.clone());
+        decision.why.detail = Some(input.local.faults.start.detail.clone());
         return;
     }
     decision.act(Action::StartStandby { pinned });
@@ -349,7 +350,7 @@ fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut D
 
 /// When the backoff after failed starts of PostgreSQL expires, if it is still running.
 fn start_backoff_until(input: &Input<'_>) -> Option<Mono> {
-    let failures = &input.local.start_failures;
+    let failures = &input.local.faults.start;
     let until = failures.at + backoff(failures.count);
     (failures.count > 0 && input.now < until).then_some(until)
 }

@@ -36,8 +36,8 @@ pub(super) fn advance(
     successors: &[&MemberReport],
     decision: &mut Decision,
 ) -> Option<String> {
-    let (local, preparation) = (input.local, &input.local.preparation);
-    let probe = local.probe.as_ref()?;
+    let (local, preparation) = (input.local, &input.local.planned.preparation);
+    let probe = local.run.probe.as_ref()?;
 
     if wait_for_replay(input, successors, decision) {
         return Some("waiting for a replica to catch up".to_owned());
@@ -57,8 +57,8 @@ pub(super) fn advance(
             .peers
             .values()
             .flat_map(|it| &it.report.pools)
-            .chain(&local.pools);
-        if !local.has_proxy_sessions && pools.all(|pool| pool.read_only) {
+            .chain(&local.planned.pools);
+        if !local.planned.has_proxy_sessions && pools.all(|pool| pool.read_only) {
             decision.act(Action::DisconnectIdle);
         }
         return Some("closing idle sessions".to_owned());
@@ -79,12 +79,12 @@ fn wait_for_lock_holders(
     decision: &mut Decision,
 ) -> Option<String> {
     let (local, limit) = (input.local, Duration::from_millis(handover.deadline_ms / 3));
-    let until = local.preparation.checkpointed.0 + limit;
-    if !local.has_proxy_sessions || local.shutting_down || input.now >= until {
+    let until = local.planned.preparation.checkpointed.0 + limit;
+    if !local.planned.has_proxy_sessions || local.planned.shutting_down || input.now >= until {
         return None;
     }
     decision.wake(input.now, until);
-    let Some(holders) = &local.probe.as_ref()?.lock_holders else {
+    let Some(holders) = &local.run.probe.as_ref()?.lock_holders else {
         return Some("checking for advisory locks".to_owned());
     };
     let named = holders.chunks(NAMED_HOLDERS_MAX).next()?;
@@ -106,11 +106,11 @@ fn wait_for_replay(
     successors: &[&MemberReport],
     decision: &mut Decision,
 ) -> bool {
-    let (since, end) = input.local.preparation.checkpointed;
+    let (since, end) = input.local.planned.preparation.checkpointed;
     decision.wake(input.now, since + REPLAY_TIMEOUT);
     let backlog_max = match input.now < since + REPLAY_TIMEOUT {
         true => NEGLIGIBLE_WAL_BYTES,
-        false if input.local.shutting_down => return false,
+        false if input.local.planned.shutting_down => return false,
         false => NEGLIGIBLE_WAL_BYTES.max(input.state.settings.max_lag_on_failover),
     };
     let is_ready = |report: &&MemberReport| {

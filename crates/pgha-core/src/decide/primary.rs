@@ -22,7 +22,7 @@ const DISK_EXHAUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if record.epoch <= local.resigned {
+    if record.epoch <= local.epochs.resigned {
         // This process never serves that epoch again, and the Raft leader is about to end it.
         // Without a quorum there is no Raft leader, and the data here can serve reads meanwhile.
         if !input.raft.quorum {
@@ -74,7 +74,7 @@ fn wait_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Deci
 
 fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
-    if input.local.served == Some(record.epoch) {
+    if input.local.epochs.served == Some(record.epoch) {
         // PostgreSQL ran in this epoch and exited, or failed to start. The epoch ends with a
         // release, or when its lease expires. Renewing the lease would leave the cluster without a
         // primary forever.
@@ -103,7 +103,7 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         StartKind::Promotion if start_backoff_until(input).is_some() => {
             let why = format!(
                 "could not start PostgreSQL: {}",
-                input.local.start_failures.detail
+                input.local.faults.start.detail
             );
             resign(input, record, &why, decision);
         }
@@ -124,14 +124,14 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
 /// Whether the data is no longer what the election chose. Less WAL is acceptable, because a
 /// partially received record is gone after a restart.
 fn has_changed_since_election(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let settled = input.local.settled.as_ref();
+    let settled = input.local.wal.settled.as_ref();
     settled.is_some_and(|now| now.timeline != record.parent || now.end > record.lsn)
 }
 
 /// The timeline to pin the standby to. Otherwise PostgreSQL would recover to the timeline of a
 /// history file that begins beyond the end of this data.
 fn pinned_timeline(input: &Input<'_>, cluster: &DataCluster) -> Option<crate::TimelineId> {
-    let settled = input.local.settled.as_ref();
+    let settled = input.local.wal.settled.as_ref();
     let own = settled.map_or(cluster.timeline, |position| position.timeline);
     cluster.history_ahead.then_some(own)
 }
@@ -146,12 +146,12 @@ fn reconcile_standby(
         stop(input, StopMode::Fast, decision);
         return decision.set_state(Role::None, MemberState::Stopping, Reason::Starting);
     }
-    if input.local.probe.is_none() {
+    if input.local.run.probe.is_none() {
         // What the data holds may be known from before, but a promotion needs a PostgreSQL that
         // answers.
         return decision.set_state(Role::None, MemberState::Promoting, Reason::Starting);
     }
-    if input.local.settled.is_none() || input.local.upstream.is_some() {
+    if input.local.wal.settled.is_none() || input.local.run.upstream.is_some() {
         detach_and_read_end(input, decision);
     } else if has_changed_since_election(input, record) {
         stop(input, StopMode::Fast, decision);
@@ -171,7 +171,7 @@ fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if health::step_down(input, record, decision) || commits::step_down(input, record, decision) {
         return;
     }
-    if let Some(failure) = &local.failed
+    if let Some(failure) = &local.faults.job
         && failure.kind
             == (JobKind::Promote {
                 epoch: record.epoch,
@@ -181,10 +181,14 @@ fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
         stop(input, StopMode::Immediate, decision);
         return decision.set_state(Role::None, MemberState::Stopping, Reason::JobFailed);
     }
-    if !record.opened && local.gate_open != Some(record.epoch) && local.integrity.forbids_writes() {
+    if !record.opened
+        && local.epochs.gate_open != Some(record.epoch)
+        && local.host.integrity.forbids_writes()
+    {
         return fence_collation_mismatch(input, record, decision);
     }
     let promoted = local
+        .run
         .promoted
         .as_ref()
         .is_some_and(|(o, _)| o.epoch == record.epoch);
@@ -198,14 +202,14 @@ fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
         );
         return decision.set_state(Role::None, MemberState::Promoting, Reason::Promoting);
     }
-    match &local.probe {
+    match &local.run.probe {
         Some(probe) if !probe.in_recovery => {
             if probe.timeline != record.timeline {
                 stop(input, StopMode::Immediate, decision);
                 return decision.set_state(Role::None, MemberState::Failed, Reason::Diverged);
             }
         }
-        Some(_) | None if local.gate_open != Some(record.epoch) => {
+        Some(_) | None if local.epochs.gate_open != Some(record.epoch) => {
             return decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
         }
         // A primary that serves and answers slowly is not dead.
@@ -236,8 +240,8 @@ fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
 fn fence_collation_mismatch(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Fenced, Reason::SortsDifferently);
     // Until PostgreSQL answers, the finding dates from its previous run.
-    let is_certain = input.local.probe.is_some();
-    if (record.kind != StartKind::Initial && is_certain) || input.local.shutting_down {
+    let is_certain = input.local.run.probe.is_some();
+    if (record.kind != StartKind::Initial && is_certain) || input.local.planned.shutting_down {
         stop(input, StopMode::Fast, decision);
     }
 }
@@ -254,10 +258,10 @@ fn shut_down_without_quorum(
     let Hold::Held(deadlines) = input.local.lease.hold else {
         return false;
     };
-    if !input.local.shutting_down {
+    if !input.local.planned.shutting_down {
         return false;
     }
-    if input.now < deadlines.hold && input.local.stopping.is_none() {
+    if input.now < deadlines.hold && input.local.run.stopping.is_none() {
         decision.wake(input.now, deadlines.hold);
         return false;
     }
@@ -276,11 +280,11 @@ fn step_down_for_full_disk(
     decision: &mut Decision,
 ) -> bool {
     let local = input.local;
-    let lasts = input.now >= local.free_space_since + DISK_EXHAUSTED_TIMEOUT;
-    if local.free_space != FreeSpace::Exhausted || !lasts || input.state.paused {
+    let lasts = input.now >= local.host.free_space_since + DISK_EXHAUSTED_TIMEOUT;
+    if local.host.free_space != FreeSpace::Exhausted || !lasts || input.state.paused {
         return false;
     }
-    let end = local.probe.as_ref().map(|probe| probe.received);
+    let end = local.run.probe.as_ref().map(|probe| probe.received);
     let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
     if !others.any(|report| input.is_successor(report, record, end)) {
         return false;
@@ -295,14 +299,14 @@ fn step_down_for_full_disk(
 
 fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if local.stopping.is_some() {
+    if local.run.stopping.is_some() {
         // A stop request cannot be withdrawn.
         decision.set_state(Role::Primary, MemberState::Stopping, None);
         return stop(input, StopMode::Fast, decision);
     }
     decision.set_state(Role::Primary, MemberState::Running, None);
     synchronous::configure(input, decision);
-    if local.gate_open != Some(record.epoch) {
+    if local.epochs.gate_open != Some(record.epoch) {
         if synchronous::can_open_gate(input, record) {
             decision.act(Action::OpenGate(record.epoch));
         } else {
@@ -311,10 +315,12 @@ fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         }
     }
     let turn = clones::current_turn(input);
-    if turn.as_ref() != local.clone_turn.as_ref().map(|(name, _)| name) {
+    if turn.as_ref() != local.epochs.clone_turn.as_ref().map(|(name, _)| name) {
         decision.act(Action::GiveTurn(turn));
     }
-    let Some(probe) = &local.probe else { return };
+    let Some(probe) = &local.run.probe else {
+        return;
+    };
     slots::reconcile_primary(input, record, probe, decision);
     declared_slots::reconcile_primary(input, probe, decision);
     if probe

@@ -21,7 +21,7 @@ pub fn read_status(input: &Input<'_>) -> ReadStatus {
         return ReadStatus::Refused;
     }
     match serving_primary(input) {
-        _ if input.local.integrity.reason().is_some() => ReadStatus::Refused,
+        _ if input.local.host.integrity.reason().is_some() => ReadStatus::Refused,
         Some(record) if input.raft.quorum && !is_streaming(input.local, record.epoch) => {
             ReadStatus::Behind
         }
@@ -60,7 +60,7 @@ pub fn replay_progress(input: &Input<'_>) -> ReplayProgress {
         (None, None) if input.raft.quorum => return ReplayProgress::NothingWritten,
         (None, None) => return ReplayProgress::Nothing,
     };
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     let probe = probe.filter(|_| is_streaming(input.local, epoch));
     // Readers see only replayed WAL.
     match probe.map(|probe| probe.replayed) {
@@ -76,15 +76,22 @@ fn serving_primary<'a>(input: &Input<'a>) -> Option<&'a PrimaryRecord> {
 
 /// Whether the receiver streams from the upstream of this epoch.
 fn is_streaming(local: &Local, epoch: Epoch) -> bool {
-    let upstream = local.upstream.as_ref();
-    local.detached_since.is_none() && upstream.is_some_and(|upstream| upstream.epoch == epoch)
+    let upstream = local.run.upstream.as_ref();
+    local.run.detached_since.is_none() && upstream.is_some_and(|upstream| upstream.epoch == epoch)
 }
 
 /// Whether PostgreSQL answers as a standby, and nothing shows that it stops, is being promoted or
 /// has lost its data.
 fn is_usable_standby(local: &Local) -> bool {
-    let answers = local.probe.as_ref().is_some_and(|probe| probe.in_recovery) && !local.hung;
-    let stays = local.stopping.is_none() && local.left_recovery.is_none() && !local.data_removed;
+    let answers = local
+        .run
+        .probe
+        .as_ref()
+        .is_some_and(|probe| probe.in_recovery)
+        && !local.run.hung;
+    let stays = local.run.stopping.is_none()
+        && local.last_run.left_recovery.is_none()
+        && !local.last_run.data_removed;
     answers && stays && matches!(local.tree, Tree::Standby { .. })
 }
 
@@ -123,9 +130,9 @@ fn is_on_history(input: &Input<'_>) -> bool {
 /// WAL is not replayed yet, rows of that timeline may still appear.
 fn may_be_on_history(local: &Local, lineage: &Lineage, target: TimelineId) -> bool {
     let path = lineage.path_to(target).unwrap_or_default();
-    let probed = local.probe.as_ref().map(|probe| probe.timeline);
+    let probed = local.run.probe.as_ref().map(|probe| probe.timeline);
     let known = path.iter().any(|(timeline, _)| Some(*timeline) == probed);
-    local.lineage_checked && local.settled.is_none() && known
+    local.last_run.lineage_checked && local.wal.settled.is_none() && known
 }
 
 /// Tracks whether this replica admits read sessions.

@@ -69,15 +69,16 @@ fn is_failed_switchover(entry: &JournalEntry) -> bool {
 pub(super) fn reclone(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) {
     let local = input.local;
     let Some(corruption) = local
+        .host
         .integrity
         .corruption
-        .filter(|it| local.repaired != Some(*it))
+        .filter(|it| local.faults.repaired != Some(*it))
     else {
         return;
     };
     let own = input.state.members.get(&input.me.name);
     let is_delayed = own.is_some_and(|own| own.tags.apply_delay_ms > 0);
-    let may = !input.state.paused && !is_delayed && !local.integrity.lacks_space_for_clone;
+    let may = !input.state.paused && !is_delayed && !local.host.integrity.lacks_space_for_clone;
     let is_free = local.requests.pending().is_none();
     if may && is_free && primary.integrity.is_clean_after(corruption) && !would_block_commits(input)
     {

@@ -12,7 +12,7 @@ use crate::state::{Phase, PrimaryRecord};
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn resolve(input: &Input<'_>, decision: &mut Decision) {
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     if !probe.is_some_and(|it| it.is_replay_blocked) || input.state.source.is_some() {
         return;
     }
@@ -37,12 +37,14 @@ fn is_needed_by(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     }
     let primary = input.fresh(&record.node);
     let stall = primary.and_then(MemberReport::commit_stall);
-    let streams = local.detached_since.is_none()
+    let streams = local.run.detached_since.is_none()
         && local
+            .run
             .upstream
             .as_ref()
             .is_some_and(|it| it.epoch == record.epoch)
         && local
+            .run
             .probe
             .as_ref()
             .is_some_and(|it| it.timeline == record.timeline);

@@ -23,7 +23,7 @@ pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
     let member = input.state.members.get(&input.me.name)?;
     let local = input.local;
-    let probe = local.probe.as_ref();
+    let probe = local.run.probe.as_ref();
     let mut report = MemberReport {
         name: input.me.name.clone(),
         raft_id: member.raft_id,
@@ -33,7 +33,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         knows: input.me.knows,
         version: String::new(),
         addresses: Addresses::clone(&member.addresses),
-        adopted: local.adopted,
+        adopted: local.epochs.adopted,
         // The caller, which knows the Raft log and the binary, fills these in. No decision uses
         // them.
         applied_index: 0,
@@ -41,19 +41,19 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         is_busy: false,
         local_operations: Vec::new(),
         facts: Facts {
-            postgres_version: local.postgres_version.clone(),
+            postgres_version: local.host.postgres_version.clone(),
             ..Facts::default()
         },
         evidence: evidence(input),
-        free_space: local.free_space,
-        integrity: local.integrity.clone(),
-        readiness: match local.binary_replaced {
-            true => local.readiness.max(Readiness::Doubtful),
-            false => local.readiness,
+        free_space: local.host.free_space,
+        integrity: local.host.integrity.clone(),
+        readiness: match local.run.binary_replaced {
+            true => local.host.readiness.max(Readiness::Doubtful),
+            false => local.host.readiness,
         },
         profile: None,
         health: health::report(input),
-        shadow: local.shadow.clone(),
+        shadow: local.upgrade.shadow.clone(),
         role: why.role,
         state: why.state,
         reason: why.reason,
@@ -62,20 +62,25 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         // and stopped member could be assigned again.
         timeline: probe
             .map(|probe| probe.timeline)
-            .or_else(|| Some(local.settled.as_ref()?.timeline))
+            .or_else(|| Some(local.wal.settled.as_ref()?.timeline))
             .or_else(|| Some(local.cleanly_stopped()?.timeline)),
         received: probe
             .map(|probe| probe.received)
             .or_else(|| local.cleanly_stopped()?.shutdown_lsn),
         replayed: probe.map(|probe| probe.replayed),
-        lag: probe.filter(|_| !local.hung).and_then(|probe| probe.lag),
+        lag: probe
+            .filter(|_| !local.run.hung)
+            .and_then(|probe| probe.lag),
         catches_up: probe.is_some_and(|probe| probe.lag != Some(0)) && has_just_started(input),
         system_identifier: match &local.data {
             Data::Cluster(cluster) => Some(cluster.system_identifier),
             Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) => None,
         },
         wal_position: wal_position(input),
-        gate_open: local.gate_open.filter(|epoch| local.lease.holds(*epoch)),
+        gate_open: local
+            .epochs
+            .gate_open
+            .filter(|epoch| local.lease.holds(*epoch)),
         last_writable: downtime::report(input, why),
         resigned: resigned_epoch(input),
         grant: grant_report(input),
@@ -91,8 +96,8 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         slots_missing: declared_slots::unannounced_losses(input),
         lease_shortened: lease_ceiling::report(input),
         lost: loss_to_report(input),
-        lost_commits: local.lost_commits,
-        shutting_down: local.shutting_down,
+        lost_commits: local.wal.lost_commits,
+        shutting_down: local.planned.shutting_down,
         reading: Some(read_status(input)),
         restart_pending: probe
             .map(|probe| probe.restart_pending.clone())
@@ -100,17 +105,18 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         restart_values: BTreeMap::new(),
         altered: BTreeMap::new(),
         findings: BTreeMap::new(),
-        own_parameters: local.own_parameters.clone(),
-        left_out: local.left_out.clone(),
+        own_parameters: local.host.own_parameters.clone(),
+        left_out: local.host.left_out.clone(),
         secrets: Vec::new(),
         clones_from: local.job.as_ref().and_then(|job| match &job.kind {
             JobKind::Clone { from, .. } if !job.from_repository => Some(from.clone()),
             _ => None,
         }),
         upstream: local
+            .run
             .upstream
             .as_ref()
-            .filter(|_| local.detached_since.is_none())
+            .filter(|_| local.run.detached_since.is_none())
             .map(|upstream| upstream.node.clone()),
         wants_clone: why.wants_clone,
         wants_restart: why.wants_restart,
@@ -118,9 +124,9 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         fills_data: local.job.as_ref().is_some_and(Job::is_running_init_scripts),
         standbys: synchronous::standbys_report(input),
         fetch: elect::reported_fetch(input),
-        pools: local.pools.clone(),
-        pauses_pools: local.pausing.map(|(index, _)| index),
-        backup: local.backup.clone(),
+        pools: local.planned.pools.clone(),
+        pauses_pools: local.planned.pausing.map(|(index, _)| index),
+        backup: local.host.backup.clone(),
         source: standby_cluster::source_report(input),
         links: links::report(input),
     };
@@ -130,7 +136,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
 
 /// See [`MemberReport::replication_clients`].
 fn replication_clients(input: &Input<'_>) -> usize {
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     // A major upgrade sets the limits that its own slots need.
     let Some(probe) = probe.filter(|it| !it.in_recovery && input.state.upgrade.is_none()) else {
         return 0;
@@ -158,7 +164,7 @@ fn evidence(input: &Input<'_>) -> OperationEvidence {
         has_restored_data: local.has_restored_data(),
         restored: input
             .settled_position()
-            .filter(|_| local.has_restored_data() && local.probe.is_some())
+            .filter(|_| local.has_restored_data() && local.run.probe.is_some())
             .cloned(),
     }
 }
@@ -173,7 +179,7 @@ fn has_just_started(input: &Input<'_>) -> bool {
 /// The epoch whose lease this process has given up while the cluster still names it.
 fn resigned_epoch(input: &Input<'_>) -> Option<Epoch> {
     let record = input.state.primary().filter(|it| is_mine(input, it))?;
-    (record.epoch <= input.local.resigned).then_some(record.epoch)
+    (record.epoch <= input.local.epochs.resigned).then_some(record.epoch)
 }
 
 fn grant_report(input: &Input<'_>) -> GrantReport {
@@ -200,12 +206,13 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
     let record = record.filter(|record| is_mine(input, record))?;
     // The standbys follow a primary once the cluster knows where its timeline begins, and it may
     // have to wait for them.
-    let is_open = input.local.gate_open == Some(record.epoch);
+    let is_open = input.local.epochs.gate_open == Some(record.epoch);
     if record.opened || !(is_open || synchronous::is_waiting_for_standbys(input, record)) {
         return None;
     }
     let promoted = input
         .local
+        .run
         .promoted
         .as_ref()
         .filter(|(o, _)| o.epoch == record.epoch);
@@ -230,7 +237,10 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
     add("committed", Some(input.since.phase));
     add("leased", input.local.lease.held_since);
     add("promoted", promoted.map(|(_, at)| *at));
-    add("routed", input.local.gate_opened_at.filter(|_| is_open));
+    add(
+        "routed",
+        input.local.epochs.gate_opened_at.filter(|_| is_open),
+    );
     // Older members would take the end of the history file for all of it.
     let history = promoted.filter(|_| input.state.level >= crate::Level::V0_7);
     Some(Opened {

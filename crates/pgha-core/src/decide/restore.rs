@@ -13,7 +13,7 @@ pub(super) fn reconcile(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
     let is_primary = state
         .primary()
-        .is_some_and(|it| is_mine(input, it) && it.epoch > local.resigned);
+        .is_some_and(|it| is_mine(input, it) && it.epoch > local.epochs.resigned);
     let own = state
         .operations
         .restore()
@@ -22,7 +22,9 @@ pub(super) fn reconcile(input: &Input<'_>, decision: &mut Decision) -> bool {
         _ if is_primary || matches!(local.tree, Tree::Primary { .. }) => return false,
         (false, None | Some((_, true))) => return false,
         // The markers of an unfinished rewind or clone would not move aside with the data.
-        (false, _) if local.data == Data::Unfinished || local.rewound.is_some() => return false,
+        (false, _) if local.data == Data::Unfinished || local.wal.rewound.is_some() => {
+            return false;
+        }
         (false, Some((_, false))) => Some(JobKind::InstallRestore),
         (true, None) => Some(JobKind::RevertRestore),
         (true, Some(_)) => None,

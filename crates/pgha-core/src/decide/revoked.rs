@@ -80,12 +80,12 @@ pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
         Reason::NoQuorum
     };
     decision.set_state(Role::Replica, MemberState::Fenced, reason);
-    if input.settled_position().is_none() || input.local.upstream.is_some() {
-        if input.local.probe.is_none() {
+    if input.settled_position().is_none() || input.local.run.upstream.is_some() {
+        if input.local.run.probe.is_none() {
             return decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
         }
         // After a start, only replay finds the end of the WAL.
-        if !input.local.lineage_checked && delay::is_waiting(input) {
+        if !input.local.last_run.lineage_checked && delay::is_waiting(input) {
             return;
         }
         if restart_with_higher_settings(input, decision)
@@ -103,7 +103,7 @@ pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
 /// replay never finishes, and it could neither follow nor be promoted. Without a quorum it needs
 /// neither, and keeps serving reads.
 pub(super) fn restart_with_higher_settings(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     // A paused cluster must not restart PostgreSQL automatically.
     let may = input.raft.quorum && !input.state.paused;
     let starts = may && probe.is_some_and(|probe| probe.settings_too_low);
@@ -123,9 +123,9 @@ pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> b
         return false;
     };
     // A standby that is not consistent yet would have to repeat its replay.
-    let follows = input.local.upstream.is_some() && input.local.probe.is_some();
+    let follows = input.local.run.upstream.is_some() && input.local.run.probe.is_some();
     let may = input.raft.quorum && !input.state.paused;
-    let failed = input.local.failed.as_ref().filter(|failure| {
+    let failed = input.local.faults.job.as_ref().filter(|failure| {
         failure.kind == JobKind::DetachAndReadEnd
             && failure.count >= TRIES_MIN
             && failure.at > since
@@ -135,7 +135,7 @@ pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> b
     };
     let health = &input.local.health;
     let kill_at = |since| health.wait_start(since) + health.with_flushes(RECEIVER_EXIT_TIMEOUT);
-    let mode = match input.local.receiver_stuck_since {
+    let mode = match input.local.run.receiver_stuck_since {
         // A shutdown would wait for the receiver, and PostgreSQL does not survive its kill.
         Some(since) if failure.at >= kill_at(since) => StopMode::Kill,
         None if follows => StopMode::Fast,
@@ -150,8 +150,8 @@ pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> b
 /// Returns true, and schedules the next check, if a recent inspection found unreplayed WAL.
 fn wait_for_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
     let local = input.local;
-    let read = local.settled.as_ref().and(local.unreplayed);
-    let Some(read) = read.filter(|_| local.upstream.is_none()) else {
+    let read = local.wal.settled.as_ref().and(local.wal.unreplayed);
+    let Some(read) = read.filter(|_| local.run.upstream.is_none()) else {
         return false;
     };
     decision.why.detail = Some(REPLAY_HELD.to_owned());
@@ -175,14 +175,14 @@ pub(super) fn drop_slots_if_diverged(input: &Input<'_>, decision: &mut Decision)
 /// Drops the slots of an earlier primary: no replica may read them again, and they keep WAL for as
 /// long as they exist.
 pub(super) fn drop_slots(input: &Input<'_>, decision: &mut Decision) {
-    let probe = input.local.probe.as_ref();
+    let probe = input.local.run.probe.as_ref();
     if probe.is_some_and(|probe| !probe.slots.is_empty()) {
         decision.act(Action::KeepSlots(Vec::new()));
     }
 }
 
 fn wait_for_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) -> bool {
-    let until = input.since.phase + FORMER_PRIMARY_TIMEOUT + input.local.latency * 2;
+    let until = input.since.phase + FORMER_PRIMARY_TIMEOUT + input.local.host.latency * 2;
     // A member that cannot report as the fenced primary must report as a standby, and the election
     // waits for it. The subscriber needs its own standby for the cutover proof.
     let is_subscriber = input

@@ -18,14 +18,14 @@ pub(super) fn is_outdated(input: &Input<'_>) -> bool {
 /// data is cloned afterwards.
 pub(super) fn swap_data_directories(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
-    if !is_outdated(input) || local.swapped_for == state.system_identifier {
+    if !is_outdated(input) || local.upgrade.swapped_for == state.system_identifier {
         return false;
     }
     decision.set_state(Role::None, MemberState::Stopping, Reason::VersionChanges);
     match local.tree {
         // While the Raft log is being replayed, the state may name data that the cluster has since
         // retired.
-        _ if local.adopted > state.epoch => {}
+        _ if local.epochs.adopted > state.epoch => {}
         // No election waits for this data, and a checkpoint would keep the clients waiting.
         Tree::Standby { .. } | Tree::Primary { .. } => stop(input, StopMode::Immediate, decision),
         Tree::Empty => begin_job(input, JobKind::Exchange, decision),
@@ -41,7 +41,7 @@ pub(super) fn shadow_of<'a>(
     name: &MemberName,
 ) -> Option<&'a ShadowReport> {
     let shadow = match *name == input.me.name {
-        true => input.local.shadow.as_ref(),
+        true => input.local.upgrade.shadow.as_ref(),
         false => input.live_report(name)?.shadow.as_ref(),
     };
     shadow.filter(|shadow| shadow.index == upgrade.index)

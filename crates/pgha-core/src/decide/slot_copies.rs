@@ -24,7 +24,7 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Whether this replica should keep slot copies: it streams from the primary, and may be promoted.
 /// Without `hot_standby_feedback`, the primary would remove rows that the copies need.
 pub(super) fn should_keep(input: &Input<'_>, primary: &MemberName, probe: &Probe) -> bool {
-    let upstream = input.local.upstream.as_ref();
+    let upstream = input.local.run.upstream.as_ref();
     let own = input.state.members.get(&input.me.name);
     let may_lead = own.is_some_and(|own| own.priority > 0 && own.tags.apply_delay_ms == 0);
     let given = &input.state.settings.postgres_parameters;
@@ -60,7 +60,7 @@ pub(super) fn sync(
         .into_iter()
         .map(|(own, _)| own.name.clone())
         .collect();
-    if let Some(upstream) = &input.local.upstream
+    if let Some(upstream) = &input.local.run.upstream
         && !(load.is_empty() && copies.is_empty())
     {
         decision.act(Action::CompareCopies {
@@ -73,9 +73,9 @@ pub(super) fn sync(
 
 /// Whether PostgreSQL is restarting for a new copy, and does not stream again yet.
 fn is_restarting(input: &Input<'_>) -> bool {
-    let (local, copies) = (input.local, &input.local.slot_copies);
-    let is_down = local.tree == Tree::Empty || local.stopping.is_some();
-    let is_detached = local.upstream.is_none() || local.detached_since.is_some();
+    let (local, copies) = (input.local, &input.local.slots.copies);
+    let is_down = local.tree == Tree::Empty || local.run.stopping.is_some();
+    let is_detached = local.run.upstream.is_none() || local.run.detached_since.is_some();
     let has_started = copies
         .restarted
         .as_ref()
@@ -94,13 +94,13 @@ pub(super) fn expects_restart(input: &Input<'_>) -> bool {
         .primary()
         .and_then(|record| input.live_report(&record.node));
     let (Some(primary), Some(probe), Tree::Standby { since, .. }) =
-        (primary, &local.probe, &local.tree)
+        (primary, &local.run.probe, &local.tree)
     else {
         return false;
     };
     let is_coming = |slot: &SlotReport| {
         let own = probe.user_slots.iter().find(|own| own.name == slot.name);
-        let tried = local.slot_copies.restarted.as_ref();
+        let tried = local.slots.copies.restarted.as_ref();
         let has_wal = own
             .and_then(|own| own.restart_lsn)
             .is_some_and(|lsn| Some(lsn) <= slot.restart_lsn);
@@ -125,7 +125,7 @@ pub(super) fn restart_to_install(
     primary: &MemberReport,
     decision: &mut Decision,
 ) -> bool {
-    let copies = &input.local.slot_copies;
+    let copies = &input.local.slots.copies;
     let tried = copies.restarted.as_ref();
     let failed_recently = tried
         .is_some_and(|(at, names)| input.now < *at + RETRY_DELAY && copies.ready.is_subset(names));

@@ -35,7 +35,7 @@ pub(super) fn reconcile_replica(
     decision: &mut Decision,
 ) {
     let follows = |member: &Member| member.tags.replicate_from.as_ref() == Some(&input.me.name);
-    if let Some(probe) = &input.local.probe {
+    if let Some(probe) = &input.local.run.probe {
         reconcile_slots(input, record, probe, follows, decision);
     }
 }
@@ -177,6 +177,6 @@ fn exceeds_wal_limit(
     let kept = slot.restart_lsn.map(|lsn| lsn.bytes_behind(probe.received));
     let is_stopped = |report: &MemberReport| report.state == MemberState::Stopped;
     let is_absent = input.live_report(member).is_none_or(is_stopped);
-    let limit = input.local.absent_wal_max;
+    let limit = input.local.host.absent_wal_max;
     is_absent && limit.is_some_and(|limit| kept > Some(limit))
 }

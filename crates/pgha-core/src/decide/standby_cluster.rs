@@ -70,7 +70,7 @@ fn is_retired(input: &Input<'_>, data: &DataCluster) -> bool {
 
 /// The source's last answer, if it is recent.
 pub(super) fn recent_source<'a>(input: &'a Input<'_>) -> Option<&'a ObservedSource> {
-    let observed = input.local.source.as_ref()?;
+    let observed = input.local.stream.source.as_ref()?;
     (input.now < observed.at + SOURCE_TIMEOUT).then_some(observed)
 }
 
@@ -101,22 +101,24 @@ fn verdict(input: &Input<'_>) -> Option<Verdict> {
 /// link does that too, so the source's own files have the last word.
 fn lacks_required_wal(input: &Input<'_>) -> bool {
     let local = input.local;
-    let has_left_member = (local.left_upstream.as_ref())
+    let has_left_member = (local.stream.left_upstream.as_ref())
         .is_some_and(|(node, _)| input.state.members.contains_key(node));
     let oldest = recent_source(input).and_then(|it| it.oldest_wal);
     let is_on_source = oldest
-        .zip(local.settled.as_ref())
+        .zip(local.wal.settled.as_ref())
         .is_some_and(|(oldest, own)| oldest <= own.end);
-    local.receivers.are_rejected() && !has_left_relay(input) && (has_left_member || !is_on_source)
+    local.stream.receivers.are_rejected()
+        && !has_left_relay(input)
+        && (has_left_member || !is_on_source)
 }
 
 fn reconcile_stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
-    let failures = &input.local.start_failures;
+    let failures = &input.local.faults.start;
     if failures.count >= FAILURES_MAX && !failures.unrelated_to_data {
         return clone_data(input, source, Reason::StartFailed, decision);
     }
-    if input.local.rewound.is_some() {
+    if input.local.wal.rewound.is_some() {
         // Rewound data is consistent once it has the source's WAL up to the end of the rewind.
         match source_upstream(input, source) {
             Some(upstream) => decision.act(Action::StartAttached(upstream)),
@@ -141,8 +143,8 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
         return;
     }
     let upstream = upstream(input, source);
-    let present = input.local.upstream.as_ref();
-    if input.local.rewound.is_some()
+    let present = input.local.run.upstream.as_ref();
+    if input.local.wal.rewound.is_some()
         && present.is_none()
         && source_upstream(input, source).is_some()
     {
@@ -151,7 +153,7 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
         return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
     }
     // Rewound data cannot change its upstream before it is consistent.
-    let must_stay = upstream.is_none() || input.local.rewound.is_some();
+    let must_stay = upstream.is_none() || input.local.wal.rewound.is_some();
     if present.is_some() && (must_stay || present == upstream.as_ref()) {
         return reconcile_attached(input, decision);
     }
@@ -188,17 +190,19 @@ fn wait_for_source(input: &Input<'_>, source: &Source, decision: &mut Decision) 
     // A failover there, or a planned switch of sites, is over within seconds.
     let since = input
         .local
+        .stream
         .source
         .as_ref()
         .map_or(input.since.phase, |it| it.at);
-    let is_overdue = input.now >= since + SOURCE_TIMEOUT && input.local.source_error.is_some();
+    let is_overdue =
+        input.now >= since + SOURCE_TIMEOUT && input.local.stream.source_error.is_some();
     let reason = if is_overdue {
         Reason::SourceUnavailable
     } else {
         Reason::StandbyCluster
     };
     decision.set_state(role, MemberState::Fenced, reason);
-    let why = input.local.source_error.as_deref();
+    let why = input.local.stream.source_error.as_deref();
     let why = why.unwrap_or("no response yet");
     decision.why.detail = Some(format!("waiting for {}: {why}", source.name()));
 }
@@ -207,7 +211,7 @@ fn reconcile_attached(input: &Input<'_>, decision: &mut Decision) {
     if restart_with_higher_settings(input, decision) {
         return;
     }
-    let Some(since) = input.local.detached_since else {
+    let Some(since) = input.local.run.detached_since else {
         drop_standby_cluster_slots(input, decision);
         return decision.set_state(Role::Replica, MemberState::Streaming, None);
     };
@@ -215,7 +219,7 @@ fn reconcile_attached(input: &Input<'_>, decision: &mut Decision) {
     if restart_replaced(input, since, decision) {
         return;
     }
-    let timeout = match input.local.receivers.are_rejected() {
+    let timeout = match input.local.stream.receivers.are_rejected() {
         true => Duration::ZERO,
         false => DETACHED_TIMEOUT,
     };
@@ -256,8 +260,12 @@ fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
             return false;
         };
         let is_first = (report.upstream.as_ref()).is_some_and(|it| !state.members.contains_key(it));
-        let is_present = local.upstream.as_ref().is_some_and(|it| it.node == **name);
-        let ends = local.probe.as_ref().zip(report.received);
+        let is_present = local
+            .run
+            .upstream
+            .as_ref()
+            .is_some_and(|it| it.node == **name);
+        let ends = local.run.probe.as_ref().zip(report.received);
         let is_close =
             ends.is_some_and(|(own, end)| own.received.0.abs_diff(end.0) <= RELAY_LAG_MAX);
         is_first && (is_present || is_close && may_return_to(input, name))
@@ -267,7 +275,10 @@ fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
 /// Whether the last upstream was a member that no operator has named. The source may still have the
 /// WAL that it lacked.
 fn has_left_relay(input: &Input<'_>) -> bool {
-    let (members, left) = (&input.state.members, input.local.left_upstream.as_ref());
+    let (members, left) = (
+        &input.state.members,
+        input.local.stream.left_upstream.as_ref(),
+    );
     let named = members
         .get(&input.me.name)
         .and_then(|own| own.tags.replicate_from.as_ref());
@@ -298,7 +309,7 @@ fn streaming_report<'a>(input: &'a Input<'_>, name: &MemberName) -> Option<&'a M
 }
 
 fn rewind(input: &Input<'_>, source: &Source, decision: &mut Decision) {
-    let failed = input.local.failed.as_ref();
+    let failed = input.local.faults.job.as_ref();
     let fails = failed.is_some_and(|failure| {
         matches!(failure.kind, JobKind::Rewind { .. }) && failure.count >= FAILURES_MAX
     });

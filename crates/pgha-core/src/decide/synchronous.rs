@@ -21,7 +21,7 @@ const OPENING_MAX: Duration = Duration::from_secs(60);
 /// some, so that its backends wait as soon as it is promoted.
 pub(super) fn configure(input: &Input<'_>, decision: &mut Decision) {
     let local = &input.local.synchronous;
-    let Some(probe) = &input.local.probe else {
+    let Some(probe) = &input.local.run.probe else {
         return;
     };
     let set = input.state.sync_set();
@@ -51,12 +51,12 @@ pub(super) fn can_open_gate(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = &input.local.synchronous;
     let set = input.state.sync_set();
     let is_configured = local.waits_for(&set);
-    if record.kind == StartKind::Reinstatement && input.local.gate_open.is_some() {
+    if record.kind == StartKind::Reinstatement && input.local.epochs.gate_open.is_some() {
         // It has served without a restart, so unconfirmed commits are still waiting and invisible
         // to clients.
         return is_configured;
     }
-    let (Some(probe), Some(begun_at)) = (&input.local.probe, local.begun_at) else {
+    let (Some(probe), Some(begun_at)) = (&input.local.run.probe, local.begun_at) else {
         return set.count() == 0 && is_configured;
     };
     is_configured && may_open(&set, &local.walsenders(probe), begun_at)
@@ -66,9 +66,13 @@ pub(super) fn can_open_gate(input: &Input<'_>, record: &PrimaryRecord) -> bool {
 pub(super) fn is_waiting_for_standbys(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = input.local;
     let serves = matches!(local.tree, Tree::Primary { epoch, .. } if epoch == record.epoch);
-    let promoted = local.promoted.as_ref();
+    let promoted = local.run.promoted.as_ref();
     let promoted = promoted.is_some_and(|(opened, _)| opened.epoch == record.epoch);
-    let answers = local.probe.as_ref().is_some_and(|probe| !probe.in_recovery);
+    let answers = local
+        .run
+        .probe
+        .as_ref()
+        .is_some_and(|probe| !probe.in_recovery);
     serves
         && answers
         && (promoted || record.kind != StartKind::Promotion)
@@ -77,7 +81,7 @@ pub(super) fn is_waiting_for_standbys(input: &Input<'_>, record: &PrimaryRecord)
 
 /// What a primary reports of its standbys.
 pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
-    let probe = input.local.probe.as_ref()?;
+    let probe = input.local.run.probe.as_ref()?;
     let serves = matches!(input.local.tree, Tree::Primary { .. }) && !probe.in_recovery;
     if !serves {
         return None;
@@ -91,7 +95,7 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     });
     // Until the gate opens, the number is still that of the epoch before, and would be journaled
     // for this one.
-    let is_open = input.local.gate_open == Some(input.state.epoch);
+    let is_open = input.local.epochs.gate_open == Some(input.state.epoch);
     Some(Standbys {
         as_of: input.state.synchronous.as_ref().map(|it| it.index),
         done: done.map(|synchronous| synchronous.index),
@@ -113,9 +117,9 @@ fn standbys_to_wait_for(input: &Input<'_>, probe: &Probe) -> BTreeSet<MemberName
     let mut standbys = local.caught_up.clone();
     if set.count() > 0 && !standbys.iter().any(|name| set.lists(name)) {
         let lease = input.state.settings.lease().lease();
-        let latency = input.local.latency;
+        let latency = input.local.host.latency;
         let is_opening =
-            input.local.gate_open.is_none() && input.now < input.since.opened + OPENING_MAX;
+            input.local.epochs.gate_open.is_none() && input.now < input.since.opened + OPENING_MAX;
         let is_slow = |name: &&MemberName| {
             (local.is_advancing(name, probe, latency)
                 || is_opening && local.is_attaching(name, probe, latency))
@@ -138,6 +142,6 @@ fn standbys_to_wait_for(input: &Input<'_>, probe: &Probe) -> BTreeSet<MemberName
 fn routed_ms(input: &Input<'_>) -> Option<u64> {
     let entry = input.state.journal.last().filter(|it| it.awaits_writes)?;
     let revoked = entry.steps.iter().find(|it| it.name == "revoked")?;
-    let took = input.local.gate_opened_at?.since(input.since.epoch);
+    let took = input.local.epochs.gate_opened_at?.since(input.since.epoch);
     Some(revoked.ms + u64::try_from(took.as_millis()).ok()?)
 }

@@ -17,20 +17,23 @@ pub(super) fn expect(input: &Input<'_>, timeline: TimelineId, decision: &mut Dec
 impl Local {
     /// See [`Action::ExpectTimeline`].
     pub fn expect_timeline(&mut self, timeline: TimelineId, fork: &Fork) {
-        self.verified_timelines.insert(timeline, fork.clone());
+        self.last_run
+            .verified_timelines
+            .insert(timeline, fork.clone());
     }
 
     /// Forgets the timelines that the data has not reached, as the next upstream may not be
     /// verified.
     pub(super) fn forget_unreached_timelines(&mut self) {
-        let reached = self.settled.as_ref().map(|position| position.timeline);
-        self.verified_timelines
+        let reached = self.wal.settled.as_ref().map(|position| position.timeline);
+        self.last_run
+            .verified_timelines
             .retain(|timeline, _| Some(*timeline) == reached);
     }
 
     /// Adds the fork id that the stream ended before, to the position of a running standby.
     pub(super) fn add_streamed_fork_id(&self, position: &mut Position) {
-        let fork = self.verified_timelines.get(&position.timeline);
+        let fork = self.last_run.verified_timelines.get(&position.timeline);
         if let Some(fork) = fork.filter(|fork| fork.ends_before_row(position)) {
             let id = position.fork_ids.entry(position.timeline);
             id.or_insert_with(|| fork.fork_id.clone());

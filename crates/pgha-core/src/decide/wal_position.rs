@@ -13,7 +13,7 @@ use crate::{Epoch, Lsn, Phase, StartKind};
 
 /// The first loss known here that the journal does not have yet.
 pub(super) fn loss_to_report(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
-    let known = || Some(round_up_to_page(input, input.local.lost?));
+    let known = || Some(round_up_to_page(input, input.local.wal.lost?));
     unjournaled_loss(input).or_else(|| known().filter(|lost| !is_journaled(input, lost)))
 }
 
@@ -48,7 +48,7 @@ fn pending_loss(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
 /// were still readable. No other member can report it (P3).
 fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
-    let (timeline, end) = input.local.lost_wal_end?;
+    let (timeline, end) = input.local.wal.lost_wal_end?;
     let position = input.state.lineage.position_at(timeline, end);
     input
         .state
@@ -61,7 +61,7 @@ fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
 /// primary crashes before it has written the rest of that record, its WAL ends before the record,
 /// short of the position that it reported.
 fn round_up_to_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch, LostRange) {
-    let page = input.local.wal_page_bytes;
+    let page = input.local.wal.page_bytes;
     let to = match range.to.0.checked_next_multiple_of(page) {
         Some(end) => Lsn(end),
         None => range.to,
@@ -77,13 +77,14 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
     };
     let local = input.local;
     let member = input.state.members.get(&input.me.name)?;
-    let unable =
-        local.shutting_down || local.data_replacement_job().is_some() || member.tags.stopped;
+    let unable = local.planned.shutting_down
+        || local.data_replacement_job().is_some()
+        || member.tags.stopped;
     // WAL that is read from the cache of a hung disk may never reach that disk.
     let unable = unable || local.health.disk() == DiskState::Hung;
     // PostgreSQL is not started on a disk that stalls.
     let unable = unable || (local.tree == Tree::Empty && local.health.io_stalls());
-    if local.adopted < input.state.epoch || unable || is_outdated(input) {
+    if local.epochs.adopted < input.state.epoch || unable || is_outdated(input) {
         return None;
     }
     let Data::Cluster(cluster) = &local.data else {
@@ -107,10 +108,10 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
         Tree::Unknown => None,
         // As primary, a member whose PostgreSQL hangs would not get its lease, and the next
         // election would choose it again.
-        Tree::Standby { .. } if local.hung => None,
+        Tree::Standby { .. } if local.run.hung => None,
         // It is being stopped, and reports what is left after that.
         Tree::Primary { epoch, .. } if !may_resume(input, *epoch) => None,
-        Tree::Standby { .. } if local.upstream.is_some() => None,
+        Tree::Standby { .. } if local.run.upstream.is_some() => None,
         Tree::Standby { .. } => {
             let position = input.settled_position()?.clone();
             // The timeline of a running standby may move on as it replays what it has.
@@ -131,6 +132,7 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
         Tree::Primary { .. } => {
             let previous = revoked.previous.as_ref()?;
             let end = local
+                .run
                 .probe
                 .as_ref()
                 .map_or(Lsn::ZERO, |probe| probe.received);
@@ -152,8 +154,8 @@ pub(super) fn served_record<'a>(
 ) -> Option<&'a PrimaryRecord> {
     revoked.previous.as_ref().filter(|previous| {
         let has_served = is_mine(input, previous)
-            && input.local.served == Some(previous.epoch)
-            && input.local.planned_stop != Some(previous.epoch)
+            && input.local.epochs.served == Some(previous.epoch)
+            && input.local.epochs.planned_stop != Some(previous.epoch)
             && (previous.opened || previous.kind != StartKind::Promotion);
         (has_served && !must_be_promoted(input, previous))
             || clean_stop::is_data_of(input, previous)

@@ -101,7 +101,7 @@ impl Agent {
             self.handled.opened = opened;
             self.handled.opening_reload_pending = opened.is_some();
         }
-        if self.handled.opening_reload_pending && self.local.gate_open.is_some() {
+        if self.handled.opening_reload_pending && self.local.epochs.gate_open.is_some() {
             self.handled.opening_reload_pending = false;
             self.spawn_task(async {
                 tokio::time::sleep(CLIENTS_FIRST_DELAY).await;
@@ -119,9 +119,10 @@ impl Agent {
             given.is_some_and(|(_, value)| value == left_out.value)
         };
         self.local
+            .host
             .left_out
             .retain(|name, one| is_unchanged(name, one));
-        let own = &self.local.own_parameters;
+        let own = &self.local.host.own_parameters;
         self.left_out
             .retain(|name, one| own.contains_key(name) || is_unchanged(name, one));
     }

@@ -39,7 +39,7 @@ impl Agent {
         let ended =
             ended.or_else(|| Some((lease.epoch, lease.hiccup_since(&before, timing, now)?)));
         // A primary that hangs stops renewing on purpose.
-        let Some((Epoch(epoch), length)) = ended.filter(|_| !self.local.hung) else {
+        let Some((Epoch(epoch), length)) = ended.filter(|_| !self.local.run.hung) else {
             return;
         };
         let ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);

@@ -25,7 +25,7 @@ impl Agent {
             return;
         }
         *tested_at = now;
-        let within = LINK_TEST_TIMEOUT + self.local.latency;
+        let within = LINK_TEST_TIMEOUT + self.local.host.latency;
         for (name, member) in state.members.iter().filter(|it| members.contains(it.0)) {
             let addresses = member.addresses.clone();
             for (port, address) in [

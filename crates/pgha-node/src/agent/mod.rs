@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use pgha_core::backlog::Backlog;
 use pgha_core::decide::{
-    Data, Decision, JobKind, Local, Me, PhaseTracker, Rationale, Readers, Tree, decide,
+    Data, Decision, Host, JobKind, Local, Me, PhaseTracker, Rationale, Readers, Tree, Wal, decide,
 };
 use pgha_core::health::Health;
 use pgha_core::report::{PendingValue, RejectedParameter};
@@ -197,8 +197,14 @@ impl Agent {
         let local = Local {
             tree: Tree::Empty,
             data: Data::Unknown,
-            wal_page_bytes: WAL_PAGE_BYTES,
-            own_parameters: config.postgres.parameters.get().redacted(),
+            wal: Wal {
+                page_bytes: WAL_PAGE_BYTES,
+                ..Wal::default()
+            },
+            host: Host {
+                own_parameters: config.postgres.parameters.get().redacted(),
+                ..Host::default()
+            },
             health: Health::new(config.primary_hang),
             ..Local::default()
         };
@@ -344,15 +350,18 @@ impl Agent {
             .findings
             .set(COMMITS_BLOCKED, pgha_core::decide::commits_finding(&input));
         let arrives = pgha_core::decide::replay_progress(&input);
-        self.local.last_writable = pgha_core::decide::last_writable(&input, &decision.why);
+        self.local.epochs.last_writable = pgha_core::decide::last_writable(&input, &decision.why);
         self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         self.local.record_drain(&decision, clock::now());
-        let progress_at = self.local.shutdown_progress_at;
+        let progress_at = self.local.planned.shutdown_progress_at;
         self.shutdown_progress
             .send_if_modified(|at| std::mem::replace(at, progress_at) != progress_at);
-        self.local.blocked.record(&decision.blocked, clock::now());
-        self.local.outranked_since = decision.outranked_since;
+        self.local
+            .leader
+            .blocked
+            .record(&decision.blocked, clock::now());
+        self.local.leader.outranked_since = decision.outranked_since;
         self.test_links(&state.state, &decision.tests_links);
         self.publish_session_status(&state.state, &decision);
         decision
@@ -394,10 +403,11 @@ impl Agent {
     }
 
     fn is_done(&self) -> bool {
-        let records_stop = self.local.planned_stop.is_some() && self.local.data == Data::Unknown;
-        self.local.shutting_down
+        let records_stop =
+            self.local.epochs.planned_stop.is_some() && self.local.data == Data::Unknown;
+        self.local.planned.shutting_down
             && !records_stop
-            && self.local.releasable.is_none()
+            && self.local.epochs.releasable.is_none()
             && matches!(self.local.tree, Tree::Empty)
             && self.job.is_none()
     }

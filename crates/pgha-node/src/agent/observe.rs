@@ -34,14 +34,17 @@ impl Agent {
         self.watch_source(&state.state);
         let timing = state.state.settings.lease();
         let local = &mut self.local;
-        local.postgres_version.clone_from(&self.binaries.version);
-        local.shutting_down |= *self.shutdown.borrow();
+        local
+            .host
+            .postgres_version
+            .clone_from(&self.binaries.version);
+        local.planned.shutting_down |= *self.shutdown.borrow();
         let connections = self.context.stats.connections_now.load(Ordering::Relaxed);
         let proxies = &self.context.node.session_proxies;
-        local.has_proxy_sessions = proxies.have_sessions(connections, clock::now());
+        local.planned.has_proxy_sessions = proxies.have_sessions(connections, clock::now());
         local.lease = self.lease.view();
         if local.lease.hold == Hold::Over {
-            local.resigned = local.resigned.max(local.lease.epoch);
+            local.epochs.resigned = local.epochs.resigned.max(local.lease.epoch);
         }
         if let Some(server) = &self.context.node.server {
             let commit = &mut local.synchronous.synchronous_commit;
@@ -50,22 +53,22 @@ impl Agent {
                 .synchronous
                 .opted_out
                 .clone_from(&server.run.lock().opted_out);
-            local.integrity.collation_mismatch = !server.differing_collations().is_empty();
-            local.integrity.collation_accepted = server.is_collation_mismatch_accepted();
+            local.host.integrity.collation_mismatch = !server.differing_collations().is_empty();
+            local.host.integrity.collation_accepted = server.is_collation_mismatch_accepted();
             self.context
                 .node
                 .findings
                 .warn_unchecked("collation", server.collations_unchecked());
         }
-        local.readiness = match self.left_out.is_empty() {
+        local.host.readiness = match self.left_out.is_empty() {
             true => self.context.node.findings.readiness(),
             false => Readiness::Differs,
         };
-        local.adopted = self.joined.grants.adopted();
-        local.store_fsync = self.joined.raft.store().fsync_time().unwrap_or_default();
-        if local.gate_open.is_some() && self.context.gate.setting() == GateSetting::CLOSED {
-            local.gate_open = None;
-            local.gate_opened_at = None;
+        local.epochs.adopted = self.joined.grants.adopted();
+        local.host.store_fsync = self.joined.raft.store().fsync_time().unwrap_or_default();
+        if local.epochs.gate_open.is_some() && self.context.gate.setting() == GateSetting::CLOSED {
+            local.epochs.gate_open = None;
+            local.epochs.gate_opened_at = None;
             self.context.holder.open_epoch.store(0, Ordering::Release);
         }
         local.grant = self.joined.grants.view(state.state.granted_epoch(), timing);
@@ -84,7 +87,7 @@ impl Agent {
         let (now, published) = (clock::now(), Arc::clone(&self.publish.borrow()));
         let alive = peers.values().filter(|peer| peer.is_alive(now));
         let reports = alive.map(|peer| &peer.report).chain(&published.report);
-        self.local.latency = latency(reports.map(|report| &report.facts));
+        self.local.host.latency = latency(reports.map(|report| &report.facts));
     }
 
     /// The number of commits whose wait for standbys was cancelled, as seen by the proxy and in
@@ -131,7 +134,7 @@ impl Agent {
     /// stop command would not prevent.
     fn check_start_timeout(&mut self) {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.local.tree
-            && self.local.starting
+            && self.local.run.starting
         {
             let late =
                 format!("the guard did not respond to a start command within {START_TIMEOUT:?}");
@@ -144,7 +147,7 @@ impl Agent {
     /// Kills a guard that does not execute a kill command in time. A standby's guard has no
     /// deadline, so this is the only sign that it has stalled.
     fn check_kill_timeout(&mut self) {
-        if let Some((StopMode::Kill, since)) = self.local.stopping
+        if let Some((StopMode::Kill, since)) = self.local.run.stopping
             && !self.in_flight.stuck
         {
             let late = format!(
@@ -229,7 +232,7 @@ impl Agent {
         if !is_current {
             return;
         }
-        let before = self.local.source_error.clone();
+        let before = self.local.stream.source_error.clone();
         if let Err(why) = &answer
             && before.as_ref() != Some(why)
         {

@@ -100,11 +100,21 @@ impl Agent {
         view: &StateView,
         peers: &BTreeMap<MemberName, ReceivedReport>,
     ) {
-        let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
+        let probe = self
+            .local
+            .run
+            .probe
+            .as_ref()
+            .filter(|probe| !probe.in_recovery);
         let slots = probe
-            .and_then(|probe| slot_finding(&view.state, probe, self.local.slot_error.as_ref()));
+            .and_then(|probe| slot_finding(&view.state, probe, self.local.slots.error.as_ref()));
         self.context.node.findings.set("slots", slots);
-        let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
+        let paused = self
+            .local
+            .run
+            .probe
+            .as_ref()
+            .is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Finding {
             text: "WAL replay was paused manually, so this replica is falling behind: new read \
                    connections are routed to other members"
@@ -154,7 +164,7 @@ impl Agent {
             changed
         });
         self.publish.send_if_modified(|published| {
-            let position = &self.local.settled;
+            let position = &self.local.wal.settled;
             let changed = published.report != report
                 || published.why != decision.why
                 || published.position != *position

@@ -114,7 +114,7 @@ impl Agent {
         let hold = |why: &str| Route::Hold {
             why: why.to_owned(),
         };
-        if let Some(epoch) = self.local.gate_open
+        if let Some(epoch) = self.local.epochs.gate_open
             && epoch == view.state.epoch
         {
             if !self.can_identify_clients(&view.state) {

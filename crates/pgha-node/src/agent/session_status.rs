@@ -14,7 +14,7 @@ impl Agent {
         let run = node.server.as_ref().map(|server| server.run.lock().clone());
         let run = run.unwrap_or_default();
         let server = self.published_server(state, decision, &run);
-        let drain = self.local.draining_since.map(Mono::as_nanos);
+        let drain = self.local.planned.draining_since.map(Mono::as_nanos);
         node.session_proxies.status.send_if_modified(|status| {
             if (status.server, status.drain, status.drains_idle)
                 == (server, drain, decision.drains_idle)
@@ -49,10 +49,10 @@ impl Agent {
         run: &CurrentRun,
     ) -> Option<Server> {
         let record = state.primary().filter(|record| record.opened)?;
-        let is_primary = self.local.gate_open == Some(record.epoch)
+        let is_primary = self.local.epochs.gate_open == Some(record.epoch)
             && matches!(self.local.tree, Tree::Primary { .. });
         let follows = decision.why.state == MemberState::Streaming
-            && (self.local.probe.as_ref()).is_some_and(|it| it.timeline == record.timeline);
+            && (self.local.run.probe.as_ref()).is_some_and(|it| it.timeline == record.timeline);
         let id = ServerId {
             started_at: run.started_at?,
             is_primary,

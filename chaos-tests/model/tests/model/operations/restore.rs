@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pgha_core::decide::{self, Action, Data, DataCluster, JobDone, JobKind, Local, Probe, Tree};
+use pgha_core::decide::{
+    self, Action, Data, DataCluster, Epochs, JobDone, JobKind, Local, Probe, Tree,
+};
 use pgha_core::journal::Restore;
 use pgha_core::operation::{Transition, Update};
 use pgha_core::steps::Requested;
@@ -41,7 +43,10 @@ struct RestoreModel {
 fn stopped(is_restored: bool) -> Local {
     Local {
         tree: Tree::Empty,
-        adopted: Epoch(1),
+        epochs: Epochs {
+            adopted: Epoch(1),
+            ..Epochs::default()
+        },
         data: Data::Cluster(DataCluster {
             is_restored,
             ..DataCluster::default()
@@ -57,7 +62,7 @@ impl Host {
             Action::Stop(_) => *local = stopped(local.has_restored_data()),
             Action::StartStandby { .. } => {
                 local.record_start(STANDBY);
-                local.probe = Some(Probe {
+                local.run.probe = Some(Probe {
                     in_recovery: true,
                     timeline: TimelineId(1),
                     ..Probe::default()

@@ -168,7 +168,7 @@ impl World {
         let is_connected = n.has_guard();
         if let Some(sidecar) = &mut n.sidecar
             && let Tree::Primary { epoch, .. } = sidecar.local.tree
-            && sidecar.local.starting
+            && sidecar.local.run.starting
             && is_connected
             && sidecar.deadlines(epoch, now).is_none()
         {
@@ -179,7 +179,7 @@ impl World {
     /// PostgreSQL was not started, and the secret was lost with the command.
     pub(crate) fn on_start_refused(&mut self, node: usize) {
         let sidecar = self.nodes[node].sidecar.as_ref();
-        if sidecar.is_some_and(|sidecar| sidecar.local.starting) {
+        if sidecar.is_some_and(|sidecar| sidecar.local.run.starting) {
             let ended = TreeExit {
                 by: None,
                 epoch: None,

@@ -109,7 +109,7 @@ impl World {
         let Some(sidecar) = n.sidecar.as_ref().filter(|_| n.has_guard()) else {
             return;
         };
-        let starting = sidecar.local.starting;
+        let starting = sidecar.local.run.starting;
         let is_missed = match &sidecar.local.tree {
             Tree::Standby { since, .. } | Tree::Primary { since, .. } if starting => {
                 now >= *since + START_TIMEOUT

@@ -50,7 +50,7 @@ impl World {
     fn fault_snapshot(&self) -> impl PartialEq + use<> {
         let of = |n: &Node| {
             let postgres = n.postgres.as_ref();
-            let stopping = n.sidecar.as_ref().map(|s| s.local.shutting_down);
+            let stopping = n.sidecar.as_ref().map(|s| s.local.planned.shutting_down);
             (
                 (
                     n.up,

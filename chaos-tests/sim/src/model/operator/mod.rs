@@ -92,7 +92,7 @@ impl World {
     pub(crate) fn request_shutdown(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         if let Some(sidecar) = &mut n.sidecar {
-            sidecar.local.shutting_down = true;
+            sidecar.local.planned.shutting_down = true;
             let nonce = sidecar.me.nonce;
             self.schedule_sidecar(node, 100 * MS, NodeEvent::PollShutdown(nonce, 300));
             self.mark_dirty(node);
@@ -106,7 +106,7 @@ impl World {
         let nonce = sidecar.me.nonce;
         let empty = matches!(sidecar.local.tree, Tree::Empty) && n.postgres.is_none();
         let witness = n.kind == MemberKind::Witness;
-        if (empty || witness) && sidecar.local.releasable.is_none() {
+        if (empty || witness) && sidecar.local.epochs.releasable.is_none() {
             self.count("orderly end");
             self.crash(node, false);
         } else if tries == 0 {

@@ -104,7 +104,7 @@ impl World {
         let is_first_try = self.nodes[node]
             .sidecar
             .as_ref()
-            .is_some_and(|it| it.local.failed.is_none());
+            .is_some_and(|it| it.local.faults.job.is_none());
         let fails = self.fault_chance(20) || (!installs && is_first_try);
         let disk = &mut self.nodes[node].disk;
         let restored = if installs { &disk.aside } else { &disk.data };

@@ -87,8 +87,8 @@ impl World {
             return;
         };
         sidecar.shadow = work;
-        if sidecar.local.shadow != report {
-            sidecar.local.shadow.clone_from(&report);
+        if sidecar.local.upgrade.shadow != report {
+            sidecar.local.upgrade.shadow.clone_from(&report);
             self.trace(Some(node), || format!("its twin is {report:?}"));
             self.mark_dirty(node);
         }

@@ -43,7 +43,7 @@ pub(super) fn reason(
         .filter(|(other, _)| *other == name || *name == input.me.name);
     let mut contacts = contacts.filter(|(other, _)| input.fresh(other).is_some());
     let is_steady =
-        contacts.any(|(_, it)| input.now >= it.since + RECONNECT_MARGIN + input.local.latency);
+        contacts.any(|(_, it)| input.now >= it.since + RECONNECT_MARGIN + input.local.host.latency);
     let is_blamed = |ports| is_blamed(reports, name, ports);
     let is_synchronous = input.state.guaranteed_sets().is_some();
     if is_steady && !input.is_quorum(|it| links.is_mutual(it)) {

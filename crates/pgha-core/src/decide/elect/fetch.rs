@@ -34,11 +34,11 @@ pub(super) fn request(
     if chosen.is_some_and(|chosen| chosen.wal_position.former_primary) {
         return None;
     }
-    let requested = input.local.fetch.as_ref();
+    let requested = input.local.leader.fetch.as_ref();
     let requested = requested.filter(|(fetch, _)| fetch.index == revoked.index);
     let is_active = |fetch: &Fetch| reports.fresh(&fetch.member).is_some();
     if let Some((fetch, at)) = requested.filter(|(fetch, _)| is_active(fetch)) {
-        let until = *at + FETCH_TIMEOUT + input.local.latency * 2;
+        let until = *at + FETCH_TIMEOUT + input.local.host.latency * 2;
         if input.now < until {
             let member = candidates.iter().find(|c| c.report.name == fetch.member);
             if member.is_none_or(|member| source(input, candidates, member, is_stuck).is_some()) {
@@ -47,7 +47,7 @@ pub(super) fn request(
             }
             return None;
         }
-        let again = until + FETCH_TIMEOUT + input.local.latency * 2;
+        let again = until + FETCH_TIMEOUT + input.local.host.latency * 2;
         decision.wake(input.now, again);
         if !is_stuck || input.now < again {
             return None;
@@ -74,6 +74,7 @@ pub(super) fn is_possible(
 ) -> bool {
     let was_tried = input
         .local
+        .leader
         .fetch
         .as_ref()
         .is_some_and(|(fetch, _)| fetch.index == revoked.index);
@@ -141,8 +142,9 @@ fn is_worth_fetching(input: &Input<'_>, own: &Position, target: &Position) -> bo
 
 /// The fetch request that the Raft leader includes in its report.
 pub(in crate::decide) fn reported(input: &Input<'_>) -> Option<Fetch> {
-    let (fetch, at) = input.local.fetch.as_ref()?;
-    let is_active = input.raft.leads && input.now < *at + FETCH_TIMEOUT + input.local.latency * 2;
+    let (fetch, at) = input.local.leader.fetch.as_ref()?;
+    let is_active =
+        input.raft.leads && input.now < *at + FETCH_TIMEOUT + input.local.host.latency * 2;
     is_active.then(|| fetch.clone())
 }
 
@@ -170,10 +172,10 @@ pub(in crate::decide) fn fetch_if_requested(
         return false;
     }
     let target = &position.position;
-    let upstream = input.local.upstream.as_ref();
+    let upstream = input.local.run.upstream.as_ref();
     match upstream {
         Some(upstream) if upstream.node == fetch.from && upstream.slot.is_empty() => {
-            let probe = input.local.probe.as_ref();
+            let probe = input.local.run.probe.as_ref();
             if probe.is_some_and(|probe| probe.received >= target.end) {
                 return false;
             }

@@ -34,7 +34,7 @@ fn deadline(
     if revoked.cause.is_manual() || !(previous.opened || was_silent) {
         return None;
     }
-    let for_report = input.since.phase + TARGET_TIMEOUT + input.local.latency;
+    let for_report = input.since.phase + TARGET_TIMEOUT + input.local.host.latency;
     if let Some(report) = reports.fresh(&previous.node) {
         let may_report = report.nonce == previous.nonce
             && report.reason != Some(Reason::Hung)
@@ -55,5 +55,5 @@ fn deadline(
     let grant = &input.local.grant;
     let promised_until =
         grant.silent_at.filter(|_| grant.promised)? + (timing.promise() - timing.silent_after());
-    Some(for_report.min(promised_until - timing.renew_interval() - input.local.latency))
+    Some(for_report.min(promised_until - timing.renew_interval() - input.local.host.latency))
 }

@@ -69,7 +69,7 @@ pub(super) fn wait_for_better(
     chosen: &Candidate<'_>,
     decision: &mut Decision,
 ) -> bool {
-    let until = input.since.phase + TARGET_TIMEOUT + input.local.latency;
+    let until = input.since.phase + TARGET_TIMEOUT + input.local.host.latency;
     let is_requested = revoked.requested_target() == Some(&chosen.report.name);
     let drawback = |report: &MemberReport| (!report.is_healthy(), report.readiness);
     let is_better =

@@ -76,8 +76,8 @@ pub(super) fn elect(
         return;
     }
     // A Raft leader with better links may get the answers that this one lacks.
-    let until = input.since.phase + TARGET_TIMEOUT + input.local.latency;
-    if input.local.outranked_since.is_some() && input.now < until {
+    let until = input.since.phase + TARGET_TIMEOUT + input.local.host.latency;
+    if input.local.leader.outranked_since.is_some() && input.now < until {
         return decision.wake(input.now, until);
     }
     decision.why.cluster = None;
@@ -179,7 +179,7 @@ fn wait_for_returning_member(
         .filter(|(name, _)| candidates.iter().all(|c| c.report.name != **name))
         .filter(|(name, _)| may_answer(reports, name))
         .filter_map(|(name, _)| {
-            Some(input.peers.get(name)?.since + RETURNING_MEMBER_TIMEOUT + input.local.latency)
+            Some(input.peers.get(name)?.since + RETURNING_MEMBER_TIMEOUT + input.local.host.latency)
         })
         .max();
     let returning = until.filter(|until| input.now < *until);
@@ -259,7 +259,7 @@ fn wait_for_reports(
         let limit = since + RESTARTED_PRIMARY_TIMEOUT;
         until = until.max(silent_at.map_or(limit, |silent_at| silent_at.min(limit)));
     }
-    until = until + input.local.latency;
+    until = until + input.local.host.latency;
     decision.wake(input.now, until);
     let expected = missing || target_missing || end_unknown || back_since.is_some();
     (expected && input.now < until)

@@ -40,20 +40,20 @@ pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
     let local = input.local;
     let is_late = local.has_had_time_to_answer(input.now);
     // A later primary may lack WAL that this member received before it stopped (P18).
-    let is_outdated = local.lineage_checked
+    let is_outdated = local.last_run.lineage_checked
         && local.tree == Tree::Empty
         && input
             .state
             .primary()
-            .is_some_and(|it| it.epoch > local.followed);
-    ((local.lineage_checked || is_late) && !is_outdated)
-        || local.lost_wal_end.is_some()
+            .is_some_and(|it| it.epoch > local.stream.followed);
+    ((local.last_run.lineage_checked || is_late) && !is_outdated)
+        || local.wal.lost_wal_end.is_some()
         || input.settled_position().is_some()
         || local.has_failed_inspection()
 }
 
 pub(super) fn lacks_required_wal(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let settled = input.local.settled.as_ref();
+    let settled = input.local.wal.settled.as_ref();
     record.opened && settled.is_some_and(|position| is_wal_removed(input, record, position))
 }
 
@@ -63,8 +63,8 @@ pub(super) fn lacks_required_wal(input: &Input<'_>, record: &PrimaryRecord) -> b
 fn is_wal_removed(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> bool {
     let only = configured_upstream(input, record).filter(|_| has_no_fallback(input));
     let at = only.unwrap_or(&record.node);
-    let left = input.local.left_upstream.as_ref();
-    let rejected = input.local.receivers.are_rejected();
+    let left = input.local.stream.left_upstream.as_ref();
+    let rejected = input.local.stream.receivers.are_rejected();
     // With `use_slots` off the slot does not show how much WAL there is: only a receiver can find
     // out.
     let is_late = input.now >= input.since.phase + ATTACH_TIMEOUT;
@@ -81,13 +81,18 @@ pub(super) fn keeps_too_little(slot: &SlotReport, end: Lsn) -> bool {
 /// Whether the upstream has removed the WAL that the configured receiver needs. Works before the
 /// data is inspected.
 pub(super) fn is_receiver_rejected(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let received = input.local.probe.as_ref().map(|probe| probe.received);
-    let at = input.local.upstream.as_ref().map(|upstream| &upstream.node);
+    let received = input.local.run.probe.as_ref().map(|probe| probe.received);
+    let at = input
+        .local
+        .run
+        .upstream
+        .as_ref()
+        .map(|upstream| &upstream.node);
     let slot = own_slot(input, record, at.unwrap_or(&record.node));
     let Some((slot, received)) = slot.zip(received) else {
         return false;
     };
-    slot.lost || (input.local.receivers.are_rejected() && keeps_too_little(slot, received))
+    slot.lost || (input.local.stream.receivers.are_rejected() && keeps_too_little(slot, received))
 }
 
 /// What the member `at` reports of the slot that it has for this one.
@@ -110,12 +115,12 @@ fn own_slot<'a>(
 /// file of the present one.
 pub(super) fn is_stuck_on_dead_timeline(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let (local, lineage) = (input.local, &input.state.lineage);
-    let Some(probe) = &local.probe else {
+    let Some(probe) = &local.run.probe else {
         return false;
     };
-    let arrived_in_this_run =
-        local.history_at_start < record.timeline && record.timeline <= local.history_seen;
-    let is_stuck = local.detached_since.is_some() && probe.replayed >= probe.received;
+    let arrived_in_this_run = local.last_run.history_at_start < record.timeline
+        && record.timeline <= local.stream.history_seen;
+    let is_stuck = local.run.detached_since.is_some() && probe.replayed >= probe.received;
     let is_dead = |timeline: &TimelineId| {
         let path = lineage.path_to(record.timeline).unwrap_or_default();
         path.iter().all(|(on_path, _)| on_path != timeline)
@@ -123,14 +128,14 @@ pub(super) fn is_stuck_on_dead_timeline(input: &Input<'_>, record: &PrimaryRecor
     let between =
         |timeline: &&TimelineId| probe.timeline < **timeline && **timeline < record.timeline;
     arrived_in_this_run
-        && (is_stuck || local.stopping.is_some())
+        && (is_stuck || local.run.stopping.is_some())
         && !input.state.paused
         && lineage.forks.keys().filter(between).any(is_dead)
 }
 
 pub(in crate::decide) fn never_gets_consistent(input: &Input<'_>) -> bool {
-    input.local.rewound.is_some()
-        && input.local.failed.as_ref().is_some_and(|failure| {
+    input.local.wal.rewound.is_some()
+        && input.local.faults.job.as_ref().is_some_and(|failure| {
             failure.kind == JobKind::DetachAndReadEnd && failure.count >= INCONSISTENT_MAX
         })
 }

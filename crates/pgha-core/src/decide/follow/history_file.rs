@@ -19,12 +19,14 @@ impl Local {
             .primary()
             .filter(|it| it.opened && it.epoch == upstream.epoch)?;
         // PostgreSQL finds history files only by consecutive numbers.
-        let is_next = self.settled.as_ref()?.timeline.next() == record.timeline;
+        let is_next = self.wal.settled.as_ref()?.timeline.next() == record.timeline;
         // With the file but without its WAL, this standby would need a restart before a promotion.
         let failed_at = self
+            .host
             .failed_connections
             .get(&(record.node.clone(), Port::Postgres));
-        let is_reachable = failed_at.is_none_or(|at| now >= *at + FAILURE_MEMORY + self.latency);
+        let is_reachable =
+            failed_at.is_none_or(|at| now >= *at + FAILURE_MEMORY + self.host.latency);
         (upstream.node == record.node && is_next && is_reachable).then_some(HistoryEnd {
             timeline: record.timeline,
             prefix: state.history_prefix,

@@ -89,19 +89,19 @@ fn reconcile_stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if leave_stopped_while_paused(input, decision) {
         return;
     }
-    let failures = &input.local.start_failures;
+    let failures = &input.local.faults.start;
     if failures.count > 0 && failures.unrelated_to_data {
         decision.set_state(Role::None, MemberState::Failed, Reason::StartFailed);
         decision.why.detail = Some(failures.detail.clone());
         return start_standby(input, None, decision);
     }
-    if input.raft.quorum && input.local.start_failures.count >= START_FAILURES_MAX {
+    if input.raft.quorum && input.local.faults.start.count >= START_FAILURES_MAX {
         if record.opened && !is_loss_journaled(input) {
             return decision.set_state(Role::None, MemberState::Stopped, Reason::StartFailed);
         }
         if is_untouched_clone(input) {
             decision.set_state(Role::None, MemberState::Failed, Reason::StartFailed);
-            decision.why.detail = Some(input.local.start_failures.detail.clone());
+            decision.why.detail = Some(input.local.faults.start.detail.clone());
             return start_standby(input, None, decision);
         }
         return clone(input, record, Reason::StartFailed, decision);
@@ -109,7 +109,7 @@ fn reconcile_stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if input.raft.quorum && never_gets_consistent(input) {
         return clone(input, record, Reason::NotStreaming, decision);
     }
-    if let Some(epoch) = input.local.rewound {
+    if let Some(epoch) = input.local.wal.rewound {
         return start_rewound(input, record, epoch, decision);
     }
     let verdict = input

@@ -12,7 +12,7 @@ use crate::{MemberName, Reason};
 const REWIND_FAILURES_MAX: u32 = 2;
 
 pub(super) fn rewind(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    let failed = input.local.failed.as_ref().is_some_and(|failure| {
+    let failed = input.local.faults.job.as_ref().is_some_and(|failure| {
         matches!(failure.kind, JobKind::Rewind { .. }) && failure.count >= REWIND_FAILURES_MAX
     });
     if failed {
@@ -98,7 +98,7 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     let wanted = member.and_then(|member| member.tags.clone_from.as_ref());
     let end = primary_report(input, record).and_then(|primary| primary.received);
     let good = |report: &MemberReport| {
-        let is_clean = match input.local.integrity.corruption {
+        let is_clean = match input.local.host.integrity.corruption {
             Some(corruption) => report.integrity.is_clean_after(corruption),
             None => report.integrity.corruption.is_none(),
         };
@@ -117,7 +117,7 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
         // A repair waits for a replica that is known to be intact.
         let is_primary_nearer = is_near(&record.node)
             && !is_near(&replica.report.name)
-            && input.local.integrity.corruption.is_none();
+            && input.local.host.integrity.corruption.is_none();
         (wanted != Some(&record.node) && !is_primary_nearer).then_some(replica)
     };
     source

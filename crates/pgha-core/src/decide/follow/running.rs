@@ -31,6 +31,7 @@ pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mu
     }
     if input
         .local
+        .wal
         .rewound
         .is_some_and(|epoch| epoch != record.epoch)
         && record.opened
@@ -39,12 +40,12 @@ pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mu
         return decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
     }
     let upstream = upstream(input, record);
-    if input.local.upstream.is_some() && input.local.upstream == upstream {
+    if input.local.run.upstream.is_some() && input.local.run.upstream == upstream {
         return reconcile_attached(input, record, decision);
     }
     let Some(position) = input
         .settled_position()
-        .filter(|_| input.local.upstream.is_none())
+        .filter(|_| input.local.run.upstream.is_none())
     else {
         return detach_and_read_end(input, decision);
     };
@@ -109,7 +110,7 @@ fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
     if restart_with_higher_settings(input, decision) {
         return;
     }
-    let probed = input.local.probe.as_ref().map(|probe| probe.timeline);
+    let probed = input.local.run.probe.as_ref().map(|probe| probe.timeline);
     if probed.is_some_and(|timeline| timeline > record.timeline) {
         // The upstream replica was promoted manually.
         return detach_and_read_end(input, decision);
@@ -122,22 +123,22 @@ fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
     if restart_to_skip_record(input, record, decision) {
         return;
     }
-    let Some(since) = input.local.detached_since else {
+    let Some(since) = input.local.run.detached_since else {
         slots::reconcile_replica(input, record, decision);
         synchronous::configure(input, decision);
         let primary = primary_report(input, record);
-        if let Some((primary, probe)) = primary.zip(input.local.probe.as_ref()) {
+        if let Some((primary, probe)) = primary.zip(input.local.run.probe.as_ref()) {
             declared_slots::reconcile_replica(input, primary, probe, decision);
             repair::reclone(input, primary, decision);
             if slot_copies::restart_to_install(input, primary, decision) {
                 return;
             }
         }
-        let problem = input.local.integrity.reason();
+        let problem = input.local.host.integrity.reason();
         return decision.set_state(Role::Replica, MemberState::Streaming, problem);
     };
     decision.set_state(Role::Replica, MemberState::Starting, Reason::NotStreaming);
-    if !input.raft.quorum && input.local.probe.is_some() {
+    if !input.raft.quorum && input.local.run.probe.is_some() {
         // Without a quorum no member can become primary, and this replica goes on serving reads.
         decision.set_state(Role::Replica, MemberState::Fenced, Reason::NoQuorum);
     }
@@ -172,7 +173,7 @@ fn restart_to_skip_record(
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) -> bool {
-    let Some(due) = input.local.abandoned_record.restart_due() else {
+    let Some(due) = input.local.faults.abandoned_record.restart_due() else {
         return false;
     };
     decision.wake(input.now, due);

@@ -17,7 +17,7 @@ const RETURN_DELAY: Duration = Duration::from_secs(30);
 /// The upstream to follow. `None` if the configured one is unavailable and fallback is disabled.
 pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstream> {
     let primary = primary_upstream(input, record);
-    let present = input.local.upstream.as_ref();
+    let present = input.local.run.upstream.as_ref();
     if let Some(present) = present.filter(|present| present.epoch == record.epoch)
         && !input.raft.quorum
     {
@@ -64,10 +64,10 @@ fn can_stream_from(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName)
         && report.timeline == Some(record.timeline)
         && report.adopted >= record.epoch;
     let own = slot_name(record.timeline, &input.me.name);
-    let present = input.local.upstream.as_ref();
+    let present = input.local.run.upstream.as_ref();
     let present = present.is_some_and(|upstream| upstream.node == *name);
     // While this member streams, its slot advances and may be ahead of the last local probe.
-    let probe = input.local.probe.as_ref().filter(|_| !present);
+    let probe = input.local.run.probe.as_ref().filter(|_| !present);
     let received = probe.map(|probe| probe.received);
     let mut slots = report.slots.iter();
     let kept = slots.any(|slot| {
@@ -80,7 +80,7 @@ fn can_stream_from(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName)
 
 /// Whether this member may return to a replica that it has streamed from.
 pub(in crate::decide) fn may_return_to(input: &Input<'_>, name: &MemberName) -> bool {
-    let left = input.local.left_upstream.as_ref();
+    let left = input.local.stream.left_upstream.as_ref();
     let left = left.filter(|(node, _)| node == name);
     let due = |at: Mono| input.now >= at + RETURN_DELAY;
     left.is_none_or(|(_, at)| due(*at))

@@ -167,13 +167,17 @@ impl Local {
     /// Whether the data that a clone is about to replace is intact, and only lacks WAL that no
     /// member has any more. Archived WAL then works as well as a clone.
     pub fn lacks_only_wal(&self, state: &ClusterState) -> bool {
-        let is_intact = self.integrity.corruption.is_none() && self.start_failures.count == 0;
+        let is_intact = self.host.integrity.corruption.is_none() && self.faults.start.count == 0;
         let is_own = |data: &DataCluster| {
             Some(data.system_identifier) == state.system_identifier && !data.never_replayed
         };
         let is_untouched =
-            self.rewound.is_none() && matches!(&self.data, Data::Cluster(data) if is_own(data));
-        let position = self.settled.as_ref().filter(|_| self.unreplayed.is_none());
+            self.wal.rewound.is_none() && matches!(&self.data, Data::Cluster(data) if is_own(data));
+        let position = self
+            .wal
+            .settled
+            .as_ref()
+            .filter(|_| self.wal.unreplayed.is_none());
         let is_on_history =
             position
                 .zip(state.followed_timeline())
@@ -188,7 +192,7 @@ impl Local {
     /// not if they belong to other data, or may be why PostgreSQL does not start.
     pub fn keeps_config(&self, state: &ClusterState) -> bool {
         let is_own = |data: &DataCluster| Some(data.system_identifier) == state.system_identifier;
-        self.start_failures.count == 0 && matches!(&self.data, Data::Cluster(data) if is_own(data))
+        self.faults.start.count == 0 && matches!(&self.data, Data::Cluster(data) if is_own(data))
     }
 
     /// Whether a clone may come from the repository instead of from the member `from`.
@@ -204,7 +208,7 @@ impl Local {
             .is_some_and(|it| it.tags.clone_from.as_ref() == Some(from));
         let is_primary = state.primary().is_some_and(|it| it.node == *from);
         // A backup may have the same corruption.
-        self.integrity.corruption.is_none() && (is_primary || !is_named)
+        self.host.integrity.corruption.is_none() && (is_primary || !is_named)
     }
 
     /// Whether an operator has asked for the data to be overwritten. Nothing else allows that (P8).
@@ -218,7 +222,7 @@ impl Local {
 
     /// Whether the data has nothing of its own, so that it must not displace older data that is kept.
     pub fn is_disposable(&self, state: &ClusterState) -> bool {
-        self.unproven_clones.is_some() && self.diverged_wal(state).is_empty()
+        self.faults.unproven_clones.is_some() && self.diverged_wal(state).is_empty()
     }
 
     /// See [`DataCluster::is_restored`].
@@ -229,20 +233,21 @@ impl Local {
     /// Whether PostgreSQL has failed to start, or to report where its WAL ends. A re-clone then does
     /// not wait for it, so the WAL files have to be read instead (P18).
     pub fn has_failed_inspection(&self) -> bool {
-        let failure = self.failed.as_ref().map(|failure| &failure.kind);
-        self.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd)
+        let failure = self.faults.job.as_ref().map(|failure| &failure.kind);
+        self.faults.start.count > 0 || failure == Some(&JobKind::DetachAndReadEnd)
     }
 
     /// The WAL that a rewind or re-clone would drop, as far as it is known.
     pub fn diverged_wal(&self, state: &ClusterState) -> Vec<WalRange> {
         let is_own = |id| Some(id) == state.system_identifier;
         let has_data = matches!(&self.data, Data::Cluster(data) if is_own(data.system_identifier));
-        let unstarted = self.unstarted.as_ref().filter(|(id, _)| is_own(*id));
+        let unstarted = self.wal.unstarted.as_ref().filter(|(id, _)| is_own(*id));
         let unstarted = unstarted.map(|(_, it)| Position {
             left: it.left.clone(),
             ..state.lineage.position_at(it.timeline, it.end)
         });
         let position = self
+            .wal
             .settled
             .as_ref()
             .filter(|_| has_data)
@@ -266,15 +271,15 @@ impl Local {
         self.requests.is_cloning = matches!(kind, JobKind::Clone { .. })
             && (self.requests.wants(Maintenance::Reinit) || !matches!(self.data, Data::Cluster(_)));
         if kind.replaces_data() {
-            self.slot_copies = SlotCopies::default();
+            self.slots.copies = SlotCopies::default();
             // PostgreSQL cannot be started on what the job replaces.
             self.data = Data::Unfinished;
         }
-        if let (JobKind::DetachAndReadEnd, Some(upstream)) = (&kind, &self.upstream) {
-            self.left_upstream = Some((upstream.node.clone(), now));
+        if let (JobKind::DetachAndReadEnd, Some(upstream)) = (&kind, &self.run.upstream) {
+            self.stream.left_upstream = Some((upstream.node.clone(), now));
         }
-        if let (JobKind::Checkpoint { .. }, Some(probe)) = (&kind, &self.probe) {
-            self.preparation.redo = probe.received;
+        if let (JobKind::Checkpoint { .. }, Some(probe)) = (&kind, &self.run.probe) {
+            self.planned.preparation.redo = probe.received;
         }
         self.job = Some(Job {
             kind,
@@ -288,10 +293,12 @@ impl Local {
     /// Records the result of the running job.
     pub fn finish_job(&mut self, done: JobDone) {
         let began = self.job.take().map(|job| job.since).unwrap_or_default();
-        self.failed = None;
+        self.faults.job = None;
         match done {
-            JobDone::Initialized => self.settled = None,
-            JobDone::Counted(ranges, commits) => self.diverged_commits = Some((ranges, commits)),
+            JobDone::Initialized => self.wal.settled = None,
+            JobDone::Counted(ranges, commits) => {
+                self.wal.diverged_commits = Some((ranges, commits))
+            }
             JobDone::Settled {
                 mut position,
                 newest_history,
@@ -302,25 +309,25 @@ impl Local {
                     self.add_streamed_fork_id(&mut position);
                 }
                 let ahead = newest_history.is_some_and(|newest| newest > position.timeline);
-                self.unreplayed = unreplayed.map(|at| Unreplayed {
+                self.wal.unreplayed = unreplayed.map(|at| Unreplayed {
                     at,
                     history_ahead: ahead,
                 });
                 if let Data::Cluster(cluster) = &mut self.data {
                     cluster.history_ahead = ahead;
                 }
-                self.upstream = None;
-                self.detached_since = None;
-                self.receiver_stuck_since = None;
-                (self.settled, self.unstarted) = (Some(position), None);
+                self.run.upstream = None;
+                self.run.detached_since = None;
+                self.run.receiver_stuck_since = None;
+                (self.wal.settled, self.wal.unstarted) = (Some(position), None);
             }
             JobDone::Promoted(opened, at) => {
                 if let Data::Cluster(data) = &mut self.data {
                     data.is_restored = false;
                 }
-                self.promoted = Some((opened, at));
-                self.unproven_clones = None;
-                self.settled = None;
+                self.run.promoted = Some((opened, at));
+                self.faults.unproven_clones = None;
+                self.wal.settled = None;
             }
             JobDone::Replaced {
                 lost,
@@ -328,25 +335,25 @@ impl Local {
                 rewound,
             } => {
                 let counted = lost.map(|(epoch, _)| epoch).zip(commits);
-                self.lost_commits = counted.or(self.lost_commits);
-                self.rewound = rewound;
-                let before = self.unproven_clones.map_or(0, |(count, _)| count);
-                self.unproven_clones = rewound.is_none().then_some((before + 1, began));
-                self.receivers = Receivers::default();
-                (self.settled, self.unstarted) = (None, None);
-                self.start_failures.count = 0;
+                self.wal.lost_commits = counted.or(self.wal.lost_commits);
+                self.wal.rewound = rewound;
+                let before = self.faults.unproven_clones.map_or(0, |(count, _)| count);
+                self.faults.unproven_clones = rewound.is_none().then_some((before + 1, began));
+                self.stream.receivers = Receivers::default();
+                (self.wal.settled, self.wal.unstarted) = (None, None);
+                self.faults.start.count = 0;
                 if self.requests.is_cloning {
                     self.requests.end(Maintenance::Reinit, RequestState::Done);
                 }
-                self.lost = lost.or(self.lost);
+                self.wal.lost = lost.or(self.wal.lost);
             }
             JobDone::Exchanged(wanted) => {
-                (self.swapped_for, self.unproven_clones) = (wanted, None);
+                (self.upgrade.swapped_for, self.faults.unproven_clones) = (wanted, None);
                 // These are about the former data.
-                (self.settled, self.lost_wal_end, self.rewound) = (None, None, None);
-                self.unstarted = None;
-                self.start_failures.count = 0;
-                self.left_stopped = false;
+                (self.wal.settled, self.wal.lost_wal_end, self.wal.rewound) = (None, None, None);
+                self.wal.unstarted = None;
+                self.faults.start.count = 0;
+                self.last_run.left_stopped = false;
             }
             JobDone::Checkpointed(Some(handover)) => self.record_handover_checkpoint(handover),
             JobDone::Checkpointed(None) => {}
@@ -357,7 +364,7 @@ impl Local {
     /// [`Self::fail_job`].
     pub fn record_stuck_receiver(&mut self) {
         let since = self.job.as_ref().map(|job| job.since);
-        self.receiver_stuck_since = self.receiver_stuck_since.or(since);
+        self.run.receiver_stuck_since = self.run.receiver_stuck_since.or(since);
     }
 
     /// Records that the running job failed. A cancelled job does not count as a failure.
@@ -366,7 +373,7 @@ impl Local {
             return;
         };
         let same = |failed: &&JobFailure| failed.kind.shares_failure_count(&job.kind);
-        let before = self.failed.as_ref().filter(same).map_or(0, |f| f.count);
+        let before = self.faults.job.as_ref().filter(same).map_or(0, |f| f.count);
         let count = before + 1;
         let is_clone = matches!(job.kind, JobKind::Clone { .. });
         if is_clone && count >= REINIT_FAILURES_MAX {
@@ -374,7 +381,7 @@ impl Local {
             self.requests
                 .end(Maintenance::Reinit, RequestState::Failed(detail.clone()));
         }
-        self.failed = Some(JobFailure {
+        self.faults.job = Some(JobFailure {
             kind: job.kind,
             at: now,
             count,

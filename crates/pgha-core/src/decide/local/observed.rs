@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{
-    Data, Failures, Local, ObservedSource, Probe, Receivers, Releasable, StopMode, Synchronized,
-    Tree, Upstream,
+    Data, Failures, LastRun, Local, ObservedSource, Probe, Receivers, Releasable, Run, StopMode,
+    Synchronized, Tree, Upstream,
 };
 use crate::free_space::FreeSpace;
 use crate::operation::{Maintenance, RequestState, SlotMade};
@@ -34,30 +34,25 @@ impl Local {
         match tree {
             Tree::Primary { epoch, .. } => {
                 self.requests.end_for_promotion();
-                self.served = Some(epoch);
-                self.settled = None;
+                self.epochs.served = Some(epoch);
+                self.wal.settled = None;
             }
-            Tree::Standby { since, .. } if !self.slot_copies.ready.is_empty() => {
-                self.slot_copies.restarted =
-                    Some((since, std::mem::take(&mut self.slot_copies.ready)));
+            Tree::Standby { since, .. } if !self.slots.copies.ready.is_empty() => {
+                self.slots.copies.restarted =
+                    Some((since, std::mem::take(&mut self.slots.copies.ready)));
             }
             Tree::Standby { .. } | Tree::Unknown | Tree::Empty => {}
         }
-        self.left_stopped = false;
         self.tree = tree;
-        self.data_removed = false;
-        self.hung = false;
-        self.starting = true;
-        self.history_at_start = self.history_seen;
-        self.probe = None;
+        self.run = Run {
+            starting: true,
+            ..Run::default()
+        };
+        self.last_run = LastRun {
+            history_at_start: self.stream.history_seen,
+            ..LastRun::default()
+        };
         self.synchronous = Synchronized::default();
-        self.lineage_checked = false;
-        self.verified_timelines.clear();
-        self.had_time_to_answer = false;
-        self.left_recovery = None;
-        self.stopping = None;
-        self.upstream = None;
-        self.detached_since = None;
     }
 
     /// Takes over a standby that an earlier sidecar started at `since`. Its upstream is unknown, so
@@ -69,18 +64,18 @@ impl Local {
             pinned: None,
         });
         self.confirm_start();
-        self.settled = None;
-        self.unreplayed = None;
+        self.wal.settled = None;
+        self.wal.unreplayed = None;
     }
 
     /// The guard has begun the start: from now on there is a process to stop.
     pub fn confirm_start(&mut self) {
-        self.starting = false;
+        self.run.starting = false;
     }
 
     /// The guard treats the running standby as the primary of `epoch` from now on.
     pub fn assume_primary(&mut self, epoch: Epoch, now: Mono) {
-        self.served = Some(epoch);
+        self.epochs.served = Some(epoch);
         self.requests.end_for_promotion();
         self.tree = Tree::Primary { epoch, since: now };
     }
@@ -88,24 +83,25 @@ impl Local {
     /// Records a stop request. Returns false if one at least as forceful was already made, or
     /// during a start: the request would overtake the start and have no effect, yet count as made.
     pub fn request_stop(&mut self, mode: StopMode, now: Mono) -> bool {
-        if self.starting {
+        if self.run.starting {
             return false;
         }
         if self
+            .run
             .stopping
             .is_some_and(|(requested, _)| requested >= mode)
         {
             return false;
         }
-        if self.stopping.is_none() {
-            self.down_for_logins = self.health.login_problem().is_some();
-            if self.down_for_logins && matches!(self.tree, Tree::Standby { .. }) {
-                self.restarted_for_logins = Some(now);
+        if self.run.stopping.is_none() {
+            self.faults.down_for_logins = self.health.login_problem().is_some();
+            if self.faults.down_for_logins && matches!(self.tree, Tree::Standby { .. }) {
+                self.faults.restarted_for_logins = Some(now);
             }
         }
-        self.stopping = Some((mode, now));
-        self.is_stop_delayed = false;
-        self.had_time_to_answer = self.has_had_time_to_answer(now);
+        self.run.stopping = Some((mode, now));
+        self.run.is_stop_delayed = false;
+        self.last_run.had_time_to_answer = self.has_had_time_to_answer(now);
         true
     }
 
@@ -114,7 +110,7 @@ impl Local {
     pub(in crate::decide) fn has_had_time_to_answer(&self, now: Mono) -> bool {
         match self.tree {
             Tree::Standby { since, .. } => now >= since + INSPECTION_TIMEOUT,
-            Tree::Unknown | Tree::Empty | Tree::Primary { .. } => self.had_time_to_answer,
+            Tree::Unknown | Tree::Empty | Tree::Primary { .. } => self.last_run.had_time_to_answer,
         }
     }
 
@@ -122,21 +118,21 @@ impl Local {
     pub fn set_upstream(&mut self, upstream: Upstream, now: Mono) {
         self.invalidate_slot_copies(&upstream, now);
         self.forget_unreached_timelines();
-        self.followed = upstream.epoch;
-        self.upstream = Some(upstream);
-        self.lineage_checked = true;
-        self.detached_since = Some(now);
-        self.receivers = Receivers::default();
-        self.settled = None;
+        self.stream.followed = upstream.epoch;
+        self.run.upstream = Some(upstream);
+        self.last_run.lineage_checked = true;
+        self.run.detached_since = Some(now);
+        self.stream.receivers = Receivers::default();
+        self.wal.settled = None;
     }
 
     /// Records that the receiver could not be pointed at `upstream`. It may be running anyway, so
     /// it is stopped before the data is used for anything else.
     pub fn record_follow_failure(&mut self, upstream: &Upstream) {
-        if self.upstream.as_ref() == Some(upstream) {
-            self.upstream = None;
-            self.detached_since = None;
-            self.settled = None;
+        if self.run.upstream.as_ref() == Some(upstream) {
+            self.run.upstream = None;
+            self.run.detached_since = None;
+            self.wal.settled = None;
         }
     }
 
@@ -145,65 +141,68 @@ impl Local {
         if !matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. }) {
             return;
         }
-        if self.upstream.is_some() {
+        if self.run.upstream.is_some() {
             self.update_receiver(&probe);
         }
-        self.failing_since = None;
+        self.faults.failing_since = None;
         self.update_health(&probe);
-        self.abandoned_record.record_probe(&probe);
+        self.faults.abandoned_record.record_probe(&probe);
         if probe.is_delayed {
-            self.delayed_at = Some(probe.at);
+            self.stream.delayed_at = Some(probe.at);
         }
-        self.start_failures = Failures::default();
+        self.faults.start = Failures::default();
         // PostgreSQL answers only once its data is consistent.
-        self.rewound = None;
+        self.wal.rewound = None;
         let promoted = |since| probe.at < since + PROMOTION_TIMEOUT;
-        self.left_recovery = self.left_recovery.filter(|since| promoted(*since));
+        self.last_run.left_recovery = self.last_run.left_recovery.filter(|since| promoted(*since));
         if !probe.in_recovery && matches!(self.tree, Tree::Standby { .. }) {
             // PostgreSQL was promoted manually, and has written since its data was read (P7).
-            self.settled = None;
+            self.wal.settled = None;
         }
         if !probe.in_recovery {
             self.synchronous
-                .record_probe(&probe, &self.lease, self.latency);
+                .record_probe(&probe, &self.lease, self.host.latency);
         }
-        let before = self.probe.as_ref();
+        let before = self.run.probe.as_ref();
         if before.is_none_or(|it| it.received < probe.received) {
-            self.wal_advanced_at = before.map_or(probe.at, |it| probe.at.min(it.at + WAL_DELAY));
+            self.wal.advanced_at = before.map_or(probe.at, |it| probe.at.min(it.at + WAL_DELAY));
         }
         // A standby's feedback moves its slot back, even to WAL that has been removed.
         for slot in probe.slots.iter_mut().filter(|it| it.restart_lsn.is_some()) {
             let before = self
+                .run
                 .probe
                 .iter()
                 .flat_map(|it| &it.slots)
                 .find(|it| it.name == slot.name);
             slot.restart_lsn = slot.restart_lsn.max(before.and_then(|it| it.restart_lsn));
         }
-        self.probe = Some(probe);
+        self.run.probe = Some(probe);
     }
 
     /// Records a sign of a crash. A large server takes seconds to exit, and commits nothing meanwhile.
     pub fn record_failure(&mut self, at: Mono) {
-        self.failing_since = Some(self.failing_since.map_or(at, |since| since.min(at)));
+        self.faults.failing_since =
+            Some(self.faults.failing_since.map_or(at, |since| since.min(at)));
     }
 
     fn update_health(&mut self, probe: &Probe) {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.tree
-            && self.stopping.is_none()
+            && self.run.stopping.is_none()
             && self.health.has_tested_logins(since, probe.at)
         {
-            self.down_for_logins = false;
+            self.faults.down_for_logins = false;
         }
         // On a full disk WAL writers wait for space on purpose.
-        let is_awaited = probe.awaits_flush && self.free_space.is_enough();
+        let is_awaited = probe.awaits_flush && self.host.free_space.is_enough();
         self.health
             .record_wal_flush(probe.received, is_awaited, probe.at);
-        let before = self.probe.as_ref().map(|before| before.replayed);
+        let before = self.run.probe.as_ref().map(|before| before.replayed);
         if probe.in_recovery && Some(probe.replayed) > before {
             self.health.record_progress(None, probe.at);
         }
-        self.history_seen = self
+        self.stream.history_seen = self
+            .stream
             .history_seen
             .max(probe.history_ahead.unwrap_or_default());
     }
@@ -213,7 +212,7 @@ impl Local {
     /// until it is known what it became.
     pub fn record_recovery_exit(&mut self, now: Mono) {
         if matches!(self.tree, Tree::Standby { .. }) {
-            self.left_recovery.get_or_insert(now);
+            self.last_run.left_recovery.get_or_insert(now);
         }
     }
 
@@ -226,14 +225,14 @@ impl Local {
             Tree::Unknown | Tree::Empty => return false,
         };
         let ended_soon = is_standby && now.since(since) < UPTIME_MIN;
-        self.stopping.is_none() && (self.probe.is_none() || ended_soon)
+        self.run.stopping.is_none() && (self.run.probe.is_none() || ended_soon)
     }
 
     /// Records that PostgreSQL failed to start, or exited at once.
     pub fn record_start_failure(&mut self, detail: String, now: Mono) {
-        self.start_failures = Failures {
-            unrelated_to_data: self.start_failures.unrelated_to_data,
-            count: self.start_failures.count + 1,
+        self.faults.start = Failures {
+            unrelated_to_data: self.faults.start.unrelated_to_data,
+            count: self.faults.start.count + 1,
             at: now,
             detail,
         };
@@ -241,44 +240,34 @@ impl Local {
 
     /// PostgreSQL failed to start before it reached its data, so the data is not the cause.
     pub fn record_start_blocked(&mut self, why: String) {
-        self.start_failures.unrelated_to_data = true;
-        self.start_failures.detail = why;
+        self.faults.start.unrelated_to_data = true;
+        self.faults.start.detail = why;
     }
 
     /// No process of the tree is left, and the data directory has to be read again.
     pub fn record_exit(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
-            self.settled = None;
+            self.wal.settled = None;
             // A restart in place may be the only repair, so the election must not pass it over.
-            self.down_for_logins = false;
+            self.faults.down_for_logins = false;
         }
-        self.left_stopped = self.stopping.is_none() && self.tree != Tree::Unknown;
-        self.slots_made.clear();
-        self.binary_replaced = false;
+        self.last_run.left_stopped = self.run.stopping.is_none() && self.tree != Tree::Unknown;
         self.tree = Tree::Empty;
-        self.health.forget_postgres();
-        self.abandoned_record.record_exit();
-        self.abandoned = None;
-        self.hung = false;
-        self.starting = false;
         self.data = Data::Unknown;
-        self.probe = None;
-        self.stopping = None;
-        self.upstream = None;
-        self.detached_since = None;
-        self.receiver_stuck_since = None;
-        self.promoted = None;
+        self.run = Run::default();
+        self.health.forget_postgres();
+        self.faults.abandoned_record.record_exit();
     }
 
     /// No process of an epoch's tree is left, and the secret of that epoch is at hand.
     pub fn set_releasable(&mut self, releasable: Releasable) {
-        self.releasable = Some(releasable);
+        self.epochs.releasable = Some(releasable);
     }
 
     /// The release of `epoch` is on its way: this process never collects that lease again.
     pub fn record_release(&mut self, epoch: Epoch) {
-        self.releasable = None;
-        self.resigned = self.resigned.max(epoch);
+        self.epochs.releasable = None;
+        self.epochs.resigned = self.epochs.resigned.max(epoch);
     }
 
     /// The data directory was read, with no PostgreSQL running on it.
@@ -291,15 +280,15 @@ impl Local {
             && cluster.was_primary
         {
             // A manual promotion may have gone unnoticed (P7).
-            self.settled = None;
-            self.slot_copies.own = true;
+            self.wal.settled = None;
+            self.slots.copies.own = true;
         }
         if let Data::Cluster(cluster) = &data
-            && self.probe.is_none()
+            && self.run.probe.is_none()
         {
             // An earlier process of this member rewound the data. Without an upstream it would
             // never become consistent.
-            self.rewound = cluster.rewound.or(self.rewound);
+            self.wal.rewound = cluster.rewound.or(self.wal.rewound);
         }
         self.data = data;
     }
@@ -307,36 +296,36 @@ impl Local {
     /// Records the declared logical slots that this primary created.
     pub fn record_created_slots(&mut self, made: Vec<SlotMade>) {
         let by_name = made.into_iter().map(|made| (made.slot.clone(), made));
-        self.slots_made.extend(by_name);
+        self.run.slots_made.extend(by_name);
     }
 
     /// On the primary, allows only `name` to clone from now on.
     pub fn set_clone_turn(&mut self, name: Option<MemberName>, now: Mono) {
-        self.clone_turn = name.map(|name| (name, now));
+        self.epochs.clone_turn = name.map(|name| (name, now));
     }
 
     /// On the Raft leader, asks a member to fetch WAL.
     pub fn request_fetch(&mut self, fetch: Fetch, now: Mono) {
-        self.fetch = Some((fetch, now));
+        self.leader.fetch = Some((fetch, now));
     }
 
     /// Records the source's answer, or the error.
     pub fn record_source(&mut self, answer: Result<ObservedSource, String>) {
         match answer {
-            Ok(seen) => (self.source, self.source_error) = (Some(seen), None),
-            Err(why) => self.source_error = Some(why),
+            Ok(seen) => (self.stream.source, self.stream.source_error) = (Some(seen), None),
+            Err(why) => self.stream.source_error = Some(why),
         }
     }
 
     /// Forgets the source, after it was removed or changed.
     pub fn clear_source(&mut self) {
-        (self.source, self.source_error) = (None, None);
+        (self.stream.source, self.stream.source_error) = (None, None);
     }
 
     /// Records whether the running PostgreSQL has exceeded its response timeout.
     pub fn set_hung(&mut self, hung: bool) {
-        let hung = hung || self.abandoned.is_some();
-        self.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
+        let hung = hung || self.run.abandoned.is_some();
+        self.run.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
     /// Records a measurement of the disks.
@@ -346,24 +335,25 @@ impl Local {
         absent_wal_max: Option<u64>,
         now: Mono,
     ) {
-        if self.free_space != free_space {
-            (self.free_space, self.free_space_since) = (free_space, now);
+        if self.host.free_space != free_space {
+            (self.host.free_space, self.host.free_space_since) = (free_space, now);
         }
-        self.absent_wal_max = absent_wal_max;
+        self.host.absent_wal_max = absent_wal_max;
     }
 
     /// The data directory of the running PostgreSQL is gone.
     pub fn record_data_removed(&mut self) {
-        self.data_removed = matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
+        self.last_run.data_removed =
+            matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
     /// The WAL files of the primary that ran here last end at `end`.
     pub fn record_wal_end(&mut self, timeline: TimelineId, end: Lsn) {
-        let will_report = matches!(self.data, Data::Cluster(_)) && self.start_failures.count == 0;
+        let will_report = matches!(self.data, Data::Cluster(_)) && self.faults.start.count == 0;
         if !will_report {
             // Keep the furthest position: a clone that does not start shows nothing of the data
             // before it.
-            self.lost_wal_end = self.lost_wal_end.max(Some((timeline, end)));
+            self.wal.lost_wal_end = self.wal.lost_wal_end.max(Some((timeline, end)));
         }
     }
 }

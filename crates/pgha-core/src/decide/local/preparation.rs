@@ -19,24 +19,24 @@ pub struct Preparation {
 
 impl Local {
     pub(super) fn record_handover_checkpoint(&mut self, handover: u64) {
-        if self.prepared.replace(handover) != Some(handover) {
-            let probed = self.probe.as_ref().map(|it| (it.at, it.received));
-            self.preparation = Preparation {
-                redo: self.preparation.redo,
+        if self.planned.prepared.replace(handover) != Some(handover) {
+            let probed = self.run.probe.as_ref().map(|it| (it.at, it.received));
+            self.planned.preparation = Preparation {
+                redo: self.planned.preparation.redo,
                 checkpointed: probed.unwrap_or_default(),
                 ..Preparation::default()
             };
         }
-        self.preparation.checkpoints += 1;
+        self.planned.preparation.checkpoints += 1;
     }
 
     pub(in crate::decide) fn record_idle_drain(&mut self, now: Mono) {
-        let fewest = &mut self.preparation.fewest_processes;
-        if let Some(probe) = &self.probe
+        let fewest = &mut self.planned.preparation.fewest_processes;
+        if let Some(probe) = &self.run.probe
             && fewest.is_none_or(|(count, _)| probe.processes < count)
         {
             *fewest = Some((probe.processes, now));
-            self.shutdown_progress_at = now;
+            self.planned.shutdown_progress_at = now;
         }
     }
 
@@ -44,22 +44,22 @@ impl Local {
     pub fn awaits_shutdown_progress(&self) -> bool {
         let job = self.job.as_ref().map(|job| &job.kind);
         matches!(job, Some(JobKind::Checkpoint { handover: Some(_) }))
-            || matches!(self.stopping, Some((StopMode::Fast, _)))
+            || matches!(self.run.stopping, Some((StopMode::Fast, _)))
     }
 
     /// Records that a process has exited, or that a checkpoint has advanced.
     pub fn record_shutdown_progress(&mut self, now: Mono) {
         // On a full disk, a checkpoint polls for space.
-        if self.awaits_shutdown_progress() && self.free_space != FreeSpace::Exhausted {
-            self.shutdown_progress_at = now;
+        if self.awaits_shutdown_progress() && self.host.free_space != FreeSpace::Exhausted {
+            self.planned.shutdown_progress_at = now;
         }
     }
 
     /// Since when a PostgreSQL that has not answered since `asked` has shown no sign of life. A
     /// postmaster that reaps thousands of backends answers no login.
     pub fn silent_since(&self, asked: Mono) -> Mono {
-        match self.stopping {
-            Some(_) => asked.max(self.shutdown_progress_at),
+        match self.run.stopping {
+            Some(_) => asked.max(self.planned.shutdown_progress_at),
             None => asked,
         }
     }

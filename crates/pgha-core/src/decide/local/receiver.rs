@@ -65,19 +65,22 @@ impl Local {
     /// Records what `probe` shows of the receiver. A probe from before the last change of upstream
     /// does not apply to the new one.
     pub(super) fn update_receiver(&mut self, probe: &Probe) {
-        let is_newer = self.detached_since.is_none_or(|since| probe.at > since);
-        let mut detached = self.detached_since;
-        let streams = is_newer && self.receivers.observe(probe, &mut detached);
-        self.detached_since = match streams {
+        let is_newer = self.run.detached_since.is_none_or(|since| probe.at > since);
+        let mut detached = self.run.detached_since;
+        let streams = is_newer && self.stream.receivers.observe(probe, &mut detached);
+        self.run.detached_since = match streams {
             true => None,
             false => detached.or(Some(probe.at)),
         };
         // A receiver that is refused also streams briefly, but not for two probes.
         let has_lasted = self
+            .run
             .probe
             .as_ref()
             .is_some_and(|before| before.streaming && before.receiver == probe.receiver);
-        self.unproven_clones.take_if(|_| streams && has_lasted);
+        self.faults
+            .unproven_clones
+            .take_if(|_| streams && has_lasted);
     }
 }
 
@@ -118,7 +121,7 @@ mod tests {
     fn the_first_receiver_counts_at_once() {
         let mut local = attached_standby();
         local.record_probe(probe_at(10, Some(1)));
-        assert_eq!(local.detached_since, None);
+        assert_eq!(local.run.detached_since, None);
         // The same receiver process waits for the next timeline, and then continues.
         let waits = Probe {
             streaming: false,
@@ -126,7 +129,7 @@ mod tests {
         };
         local.record_probe(waits);
         local.record_probe(probe_at(30, Some(1)));
-        assert_eq!(local.detached_since, None);
+        assert_eq!(local.run.detached_since, None);
     }
 
     #[test]
@@ -137,12 +140,12 @@ mod tests {
             probe.streaming = second % 2 == 0;
             local.update_receiver(&probe);
         }
-        assert_eq!(local.detached_since, Some(Mono::from_millis(7000)));
-        assert!(!local.receivers.are_rejected());
+        assert_eq!(local.run.detached_since, Some(Mono::from_millis(7000)));
+        assert!(!local.stream.receivers.are_rejected());
         let mut probe = probe_at(21_000, Some(1));
         probe.received = Lsn(probe.received.0 + 1);
         local.update_receiver(&probe);
-        assert_eq!(local.detached_since, None);
+        assert_eq!(local.run.detached_since, None);
     }
 
     /// Regression: every probe could catch a receiver that reported "streaming", so pgha never
@@ -158,16 +161,17 @@ mod tests {
                 local.record_probe(probe_at(ms, seen));
             }
             let since = local
+                .run
                 .detached_since
                 .expect("no receiver has held, so the replica counts as detached");
             assert!(since <= Mono::from_millis(seen_each), "{since:?}");
-            assert!(local.receivers.are_rejected());
+            assert!(local.stream.receivers.are_rejected());
         }
         for ms in [20_000, 20_500, 21_000] {
-            assert!(local.detached_since.is_some(), "at {ms}");
+            assert!(local.run.detached_since.is_some(), "at {ms}");
             local.record_probe(probe_at(ms, Some(1)));
         }
-        assert_eq!(local.detached_since, None, "this one holds");
+        assert_eq!(local.run.detached_since, None, "this one holds");
     }
 
     #[test]
@@ -177,8 +181,8 @@ mod tests {
             local.record_probe(probe_at(ms, Some(1)));
         }
         local.record_probe(probe_at(5000, None));
-        assert_eq!(local.detached_since, Some(Mono::from_millis(5000)));
+        assert_eq!(local.run.detached_since, Some(Mono::from_millis(5000)));
         local.record_probe(probe_at(5050, Some(2)));
-        assert_eq!(local.detached_since, None, "and replaced at once");
+        assert_eq!(local.run.detached_since, None, "and replaced at once");
     }
 }

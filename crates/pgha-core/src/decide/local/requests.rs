@@ -73,10 +73,10 @@ impl Local {
         } else if matches!(self.tree, Tree::Primary { .. }) {
             RequestState::IsPrimary
         } else {
-            self.left_stopped = false;
+            self.last_run.left_stopped = false;
             // The operator has seen the failures, and may have fixed their cause.
-            self.failed = None;
-            self.start_failures.count = 0;
+            self.faults.job = None;
+            self.faults.start.count = 0;
             RequestState::Pending
         };
         let list = &mut self.requests.list;
@@ -91,7 +91,7 @@ impl Local {
     /// Requests a re-clone to repair this corruption, unless another request comes first.
     pub fn request_repair(&mut self, corruption: Corruption) {
         if self.requests.pending().is_none() {
-            self.repaired = Some(corruption);
+            self.faults.repaired = Some(corruption);
             self.request_maintenance(RequestId::unrecorded(REPAIR), Maintenance::Reinit);
         }
     }

@@ -47,26 +47,26 @@ pub struct SlotComparison {
 impl Local {
     /// Records a comparison of the copies with the slots of `upstream`.
     pub fn record_slot_comparison(&mut self, upstream: Upstream, found: SlotComparison, now: Mono) {
-        if self.upstream.as_ref() != Some(&upstream) {
+        if self.run.upstream.as_ref() != Some(&upstream) {
             return;
         }
         if !found.retains_catalog_rows {
-            self.slot_copies.safe.clear();
+            self.slots.copies.safe.clear();
         }
-        self.slot_copies.safe.extend(found.safe);
-        self.slot_copies.ready = found.ready;
-        self.slot_copies.compared = Some((upstream, now));
+        self.slots.copies.safe.extend(found.safe);
+        self.slots.copies.ready = found.ready;
+        self.slots.copies.compared = Some((upstream, now));
     }
 
     /// Call before following `upstream`. What another primary retained for this replica proves
     /// nothing about the new one.
     pub(super) fn invalidate_slot_copies(&mut self, upstream: &Upstream, now: Mono) {
-        self.slot_copies.own = false;
-        let compared = self.slot_copies.compared.as_ref();
+        self.slots.copies.own = false;
+        let compared = self.slots.copies.compared.as_ref();
         let goes_on =
             compared.is_some_and(|(last, at)| last == upstream && now < *at + ABSENCE_TIMEOUT);
         if !goes_on {
-            self.slot_copies.safe.clear();
+            self.slots.copies.safe.clear();
         }
     }
 }

@@ -1,6 +1,8 @@
 //! What events change in what a member knows of its own node.
 
 use super::*;
+use crate::lineage::Position;
+use crate::{Epoch, Mono, TimelineId};
 
 fn standby() -> Local {
     Local {
@@ -9,7 +11,10 @@ fn standby() -> Local {
             pinned: None,
         },
         data: Data::Cluster(DataCluster::default()),
-        settled: Some(Position::default()),
+        wal: Wal {
+            settled: Some(Position::default()),
+            ..Wal::default()
+        },
         ..Local::default()
     }
 }
@@ -21,16 +26,16 @@ fn a_manual_promotion_invalidates_the_settled_position() {
         in_recovery: false,
         ..Probe::default()
     });
-    assert_eq!(seen.settled, None);
+    assert_eq!(seen.wal.settled, None);
 
     let mut unseen = standby();
     unseen.record_exit();
-    assert!(unseen.settled.is_some());
+    assert!(unseen.wal.settled.is_some());
     unseen.set_data(Data::Cluster(DataCluster {
         was_primary: true,
         ..DataCluster::default()
     }));
-    assert_eq!(unseen.settled, None);
+    assert_eq!(unseen.wal.settled, None);
 }
 
 #[test]
@@ -38,7 +43,7 @@ fn the_settled_position_of_a_standby_survives_its_exit() {
     let mut local = standby();
     local.record_exit();
     local.set_data(Data::Cluster(DataCluster::default()));
-    assert!(local.settled.is_some());
+    assert!(local.wal.settled.is_some());
 }
 
 #[test]
@@ -46,7 +51,7 @@ fn an_exited_primary_is_inspected_again() {
     let mut local = standby();
     local.assume_primary(Epoch(2), Mono::ZERO);
     local.record_exit();
-    assert_eq!(local.settled, None);
+    assert_eq!(local.wal.settled, None);
 }
 
 #[test]
@@ -89,9 +94,9 @@ fn a_probe_from_before_an_upstream_change_is_ignored() {
         ..Probe::default()
     };
     local.record_probe(answer(5));
-    assert_eq!(local.detached_since, Some(changed_at));
+    assert_eq!(local.run.detached_since, Some(changed_at));
     local.record_probe(answer(15));
-    assert_eq!(local.detached_since, None);
+    assert_eq!(local.run.detached_since, None);
 }
 
 #[test]
@@ -100,7 +105,7 @@ fn consecutive_failures_are_counted_per_job() {
     let mut failures_after = |kind| {
         local.begin_job(kind, Mono::ZERO);
         local.fail_job("it ended".to_owned(), Mono::ZERO);
-        local.failed.as_ref().map(|failure| failure.count)
+        local.faults.job.as_ref().map(|failure| failure.count)
     };
     for (from, count) in [("n2", 1), ("n3", 2)] {
         let kind = JobKind::Clone {

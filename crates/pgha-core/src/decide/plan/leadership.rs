@@ -125,7 +125,7 @@ pub(super) fn transfer_leadership(
     }
     let since = *decision
         .outranked_since
-        .insert(input.local.outranked_since.unwrap_or(input.now));
+        .insert(input.local.leader.outranked_since.unwrap_or(input.now));
     let can_wait = !is_urgent && own.is_some_and(|it| it.reaches_primary);
     let tried = input.raft.transfer_tried.unwrap_or_default();
     let is_retry = tried > input.since.phase;
@@ -135,7 +135,7 @@ pub(super) fn transfer_leadership(
         false => input.since.phase.max(tried) + TRANSFER_DELAY,
     };
     if own.is_some() {
-        due = due.max(since + RANK_MARGIN + input.local.latency);
+        due = due.max(since + RANK_MARGIN + input.local.host.latency);
     }
     if input.now < due {
         // Wake exactly then: in a quiet cluster the next event may be the primary's failure, the

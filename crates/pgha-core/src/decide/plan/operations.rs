@@ -9,7 +9,7 @@ use crate::steps::{self, Next};
 
 pub(super) fn advance(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
     for record in input.state.operations.running() {
-        let blocked = input.local.blocked.total(record.version);
+        let blocked = input.local.leader.blocked.total(record.version);
         match steps::next(&reports.view(), record, blocked) {
             Next::Wait(_) => {}
             Next::Blocked(_) => decision.blocked.push(record.version),

@@ -96,7 +96,7 @@ fn silent_quorum(
         // Silence counts afresh after the voter was out of contact with the Raft leader. If the
         // whole network was down, or all hosts were paused, the holder needs this time to get
         // through again.
-        let grace = input.state.settings.lease().silent_after() + input.local.latency;
+        let grace = input.state.settings.lease().silent_after() + input.local.host.latency;
         let counts_at = input.peers.get(name).map(|peer| peer.since + grace);
         match counts_at.filter(|at| input.now < *at) {
             Some(at) => decision.wake(input.now, at),

@@ -102,7 +102,7 @@ fn plan_step(
                 && !state.has_failed_to_commit(name)
                 && reports.fresh(name).is_some_and(|it| can_attach(it, record))
         };
-        let until = input.since.opened + ATTACH_TIMEOUT + input.local.latency * 2;
+        let until = input.since.opened + ATTACH_TIMEOUT + input.local.host.latency * 2;
         if input.now < until && state.data_members().any(is_expected) {
             decision.wake(input.now, until);
             return None;

@@ -48,9 +48,9 @@ fn data_of_another_stop_starts_as_a_standby() {
         assert_eq!(scene.own_report().wal_position, None);
         // The same holds if it was replaced under the sidecar that stopped it.
         scene.me.nonce = Nonce(2);
-        scene.local.served = Some(Epoch(1));
+        scene.local.epochs.served = Some(Epoch(1));
         assert!(scene.own_report().wal_position.is_some());
-        scene.local.planned_stop = Some(Epoch(1));
+        scene.local.epochs.planned_stop = Some(Epoch(1));
         assert_eq!(scene.own_report().wal_position, None);
     }
 }

@@ -13,7 +13,7 @@ use crate::{Lsn, Reason};
 fn primary(waiting: &[u64]) -> Scene {
     let slots = vec![slot(&name(1), false), slot(&name(3), false)];
     let mut scene = serving_with(slots);
-    scene.local.probe.as_mut().expect("it answers").received = Lsn(1 << 30);
+    scene.local.run.probe.as_mut().expect("it answers").received = Lsn(1 << 30);
     for id in [1, 3] {
         scene.receive(MemberReport {
             wants_clone: waiting.contains(&id),

@@ -155,7 +155,7 @@ fn a_new_primary_keeps_a_standby_that_is_catching_up() {
             ..Probe::default()
         });
         scene.since.opened = NOW - Duration::from_secs(8);
-        scene.local.gate_open = is_open.then_some(Epoch(1));
+        scene.local.epochs.gate_open = is_open.then_some(Epoch(1));
         assert_eq!(keeps_standbys(&scene), expected, "case {number}");
     }
 }
@@ -221,6 +221,6 @@ fn the_finding_names_the_cause_and_a_hint_for_it() {
     assert_names(&scene, "strict", "sync.mode=sync");
     scene.peers.clear();
     assert_names(&scene, "no voter reaches n2", "failover --to");
-    scene.local.store_fsync = Duration::from_secs(5);
+    scene.local.host.store_fsync = Duration::from_secs(5);
     assert_names(&scene, "Raft store hangs", "the disk");
 }

@@ -113,7 +113,7 @@ fn postgres_is_stopped_when_its_data_directory_is_removed() {
     };
     for (tree, gate_open) in [(primary, Some(Epoch(1))), (standby, None)] {
         scene.local.tree = tree;
-        scene.local.gate_open = gate_open;
+        scene.local.epochs.gate_open = gate_open;
         scene.local.record_data_removed();
         let decision = scene.decide();
         let mut expected = vec![Action::Stop(StopMode::Immediate)];
@@ -159,8 +159,8 @@ fn a_primary_that_hangs_is_killed_and_not_reinstated() {
         epoch: Epoch(1),
         since: NOW,
     };
-    scene.local.served = Some(Epoch(1));
-    scene.local.gate_open = Some(Epoch(1));
+    scene.local.epochs.served = Some(Epoch(1));
+    scene.local.epochs.gate_open = Some(Epoch(1));
     scene.local.lease = held(1);
     let kill = Action::Stop(StopMode::Kill);
     scene.local.set_hung(true);
@@ -185,7 +185,7 @@ fn a_primary_that_hangs_is_killed_and_not_reinstated() {
     scene.local.set_hung(true);
     scene.local.record_exit();
     assert!(
-        !scene.local.hung,
+        !scene.local.run.hung,
         "what is started next answers or does not"
     );
 }

@@ -35,7 +35,13 @@ pub(super) fn kept(scene: &Scene) -> Option<(Vec<SlotTarget>, Vec<String>)> {
 fn the_primary_creates_missing_slots_and_ignores_undeclared_ones() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
     let has = |scene: &mut Scene, slots: Vec<UserSlot>| {
-        scene.local.probe.as_mut().expect("it answers").user_slots = slots;
+        scene
+            .local
+            .run
+            .probe
+            .as_mut()
+            .expect("it answers")
+            .user_slots = slots;
     };
     has(&mut scene, vec![user_slot("by_hand", 0x10)]);
     assert_eq!(kept(&scene), None);
@@ -83,13 +89,13 @@ pub(super) fn replica(slots: Vec<UserSlot>) -> Scene {
         since: NOW,
         pinned: None,
     };
-    scene.local.probe = Some(Probe {
+    scene.local.run.probe = Some(Probe {
         in_recovery: true,
         timeline: TimelineId(1),
         user_slots: slots,
         ..Probe::default()
     });
-    scene.local.upstream = Some(Upstream {
+    scene.local.run.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: slot_name(TimelineId(1), &name(1)),
@@ -115,7 +121,13 @@ fn a_replica_drops_logical_slots_that_are_no_copies() {
     let near = || user_slot("backup", 1 << 30);
     let drops = |slot: UserSlot| {
         let mut scene = replica(vec![near(), slot]);
-        scene.local.probe.as_mut().expect("it answers").syncs_slots = true;
+        scene
+            .local
+            .run
+            .probe
+            .as_mut()
+            .expect("it answers")
+            .syncs_slots = true;
         kept(&scene).map(|(_, drop)| drop.len())
     };
     assert_eq!(drops(user_slot("changes", 0x10)), Some(1));
@@ -186,7 +198,7 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
         ..user_slot("changes", 0x10)
     };
     let has = |scene: &mut Scene, slot: &UserSlot| {
-        let probe = scene.local.probe.as_mut().expect("it answers");
+        let probe = scene.local.run.probe.as_mut().expect("it answers");
         probe.user_slots = vec![slot.clone()];
         let probe = probe.clone();
         (kept(scene), slot_finding(&scene.state, &probe, None))
@@ -239,7 +251,7 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
         vec!["changes".to_owned()],
     ));
     assert_eq!(has(&mut scene, &in_shop).0, moves);
-    let probe = scene.local.probe.clone().expect("it answers");
+    let probe = scene.local.run.probe.clone().expect("it answers");
     let why = "slots.changes: database \"stock\" does not exist";
     let error = SlotError {
         slot: Some("changes".to_owned()),
@@ -286,17 +298,29 @@ fn a_lost_slot_stays_missing_until_it_is_declared_again() {
         lost_in_recovery: true,
         ..user_slot("changes", 0x10)
     };
-    scene.local.probe.as_mut().expect("it answers").user_slots = vec![unusable];
+    scene
+        .local
+        .run
+        .probe
+        .as_mut()
+        .expect("it answers")
+        .user_slots = vec![unusable];
     assert_eq!(kept(&scene), Some((vec![], vec!["changes".to_owned()])));
     let error = SlotError {
         slot: None,
         text: "permission denied".to_owned(),
     };
-    let probe = scene.local.probe.as_ref().expect("it answers");
+    let probe = scene.local.run.probe.as_ref().expect("it answers");
     let finding = slot_finding(&scene.state, probe, Some(&error)).expect("the drop failed");
     let expected = "could not drop the invalidated slot changes: permission denied";
     assert_eq!(finding.text, expected);
-    scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
+    scene
+        .local
+        .run
+        .probe
+        .as_mut()
+        .expect("it answers")
+        .user_slots = vec![];
     assert_eq!(kept(&scene), None);
     assert_eq!(scene.own_report().slots_missing, ["changes"]);
     let needed = |scene: &Scene| scene.own_report().evidence.needed_slots.len();
@@ -306,13 +330,19 @@ fn a_lost_slot_stays_missing_until_it_is_declared_again() {
         slot: made.slot,
     });
     assert_eq!(kept(&scene), None);
-    let probe = scene.local.probe.as_ref().expect("it answers");
+    let probe = scene.local.run.probe.as_ref().expect("it answers");
     let finding = slot_finding(&scene.state, probe, None).expect("a problem");
     assert!(finding.text.contains("changes is lost"), "{finding:?}");
 
     // A slot that somebody creates is recorded once it is complete.
     for is_being_created in [true, false] {
-        scene.local.probe.as_mut().expect("it answers").user_slots = vec![UserSlot {
+        scene
+            .local
+            .run
+            .probe
+            .as_mut()
+            .expect("it answers")
+            .user_slots = vec![UserSlot {
             logical: true,
             plugin: "pgoutput".to_owned(),
             is_being_created,
@@ -321,7 +351,13 @@ fn a_lost_slot_stays_missing_until_it_is_declared_again() {
         assert_eq!(scene.own_report().slots_made.is_empty(), is_being_created);
     }
 
-    scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
+    scene
+        .local
+        .run
+        .probe
+        .as_mut()
+        .expect("it answers")
+        .user_slots = vec![];
     let declared = scene.state.settings.clone();
     let mut unset = declared.clone();
     unset.unset("slots.changes").expect("declared");
@@ -331,7 +367,7 @@ fn a_lost_slot_stays_missing_until_it_is_declared_again() {
     }
     assert!(kept(&scene).is_some());
     assert_eq!(needed(&scene), 1, "a switchover would lose it again");
-    scene.local.slot_error = Some(SlotError {
+    scene.local.slots.error = Some(SlotError {
         slot: None,
         text: String::new(),
     });

@@ -16,14 +16,14 @@ fn failing_to_detach(failures: u32) -> Scene {
         since: NOW - Duration::from_secs(60),
         pinned: None,
     };
-    scene.local.settled = None;
-    scene.local.upstream = Some(Upstream {
+    scene.local.wal.settled = None;
+    scene.local.run.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: "pgha_t1_n1".to_owned(),
         address: String::new(),
     });
-    scene.local.failed = Some(JobFailure {
+    scene.local.faults.job = Some(JobFailure {
         kind: JobKind::DetachAndReadEnd,
         at: NOW - Duration::from_secs(30),
         count: failures,
@@ -51,7 +51,7 @@ fn a_standby_is_restarted_after_failing_to_detach() {
 #[test]
 fn detaching_costs_at_most_one_restart() {
     let mut scene = failing_to_detach(2);
-    scene.local.upstream = None;
+    scene.local.run.upstream = None;
     let decision = scene.decide();
     assert!(!stops(&decision), "it follows nothing any more");
     assert_eq!(begun_jobs(&decision), [JobKind::DetachAndReadEnd]);
@@ -115,8 +115,11 @@ fn adoption_invalidates_the_settled_position() {
     let mut scene = Scene::new();
     scene.run_detached_standby(at(1, 0x900, &[]));
     scene.local.adopt_standby(NOW);
-    assert_eq!((&scene.local.settled, &scene.local.probe), (&None, &None));
-    assert!(!scene.local.starting, "it can be stopped at once");
+    assert_eq!(
+        (&scene.local.wal.settled, &scene.local.run.probe),
+        (&None, &None)
+    );
+    assert!(!scene.local.run.starting, "it can be stopped at once");
 }
 
 /// n1 followed n3 to timeline 2, which leaves the one before at 0/1000.
@@ -125,7 +128,7 @@ fn with_unreplayed_wal(position: Position) -> Scene {
     scene.promote_n3(true);
     let history_ahead = position.timeline < TimelineId(2);
     scene.run_detached_standby(position);
-    scene.local.unreplayed = Some(Unreplayed {
+    scene.local.wal.unreplayed = Some(Unreplayed {
         at: NOW,
         history_ahead,
     });
@@ -145,10 +148,10 @@ fn an_uncertain_position_is_withheld_and_read_again() {
         let waits = scene.decide();
         assert_eq!(begun_jobs(&waits), []);
         assert!(waits.why.detail.is_some());
-        let unreplayed = scene.local.unreplayed.as_mut().expect("it is");
+        let unreplayed = scene.local.wal.unreplayed.as_mut().expect("it is");
         unreplayed.at = NOW - Duration::from_secs(1);
         assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
-        scene.local.unreplayed = None;
+        scene.local.wal.unreplayed = None;
         scene.run_detached_standby(at(2, 0x1500, &[2]));
         let position = scene.own_report().wal_position.expect("it answers");
         assert_eq!(position.position.end, Lsn(0x1500));
@@ -183,7 +186,7 @@ fn a_newer_history_file_makes_the_position_uncertain() {
     let mut scene = with_unreplayed_wal(at(1, 0x900, &[]));
     scene.revoke(expired());
     assert_eq!(scene.own_report().wal_position, None);
-    let unreplayed = scene.local.unreplayed.as_mut().expect("it is");
+    let unreplayed = scene.local.wal.unreplayed.as_mut().expect("it is");
     unreplayed.history_ahead = false;
     assert!(scene.own_report().wal_position.is_some());
 }
@@ -192,10 +195,10 @@ fn a_newer_history_file_makes_the_position_uncertain() {
 fn a_receiver_that_does_not_stop_is_killed_before_the_position_is_reported() {
     let mut scene = failing_to_detach(2);
     // As for a standby that an earlier sidecar started.
-    scene.local.upstream = None;
-    scene.local.receiver_stuck_since = Some(NOW - Duration::from_secs(31));
+    scene.local.run.upstream = None;
+    scene.local.run.receiver_stuck_since = Some(NOW - Duration::from_secs(31));
     assert!(!stops(&scene.decide()), "it was last seen after a second");
-    scene.local.receiver_stuck_since = Some(NOW - Duration::from_secs(32));
+    scene.local.run.receiver_stuck_since = Some(NOW - Duration::from_secs(32));
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Kill)]);
     assert_eq!(scene.own_report().wal_position, None);
 }

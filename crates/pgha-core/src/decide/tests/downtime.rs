@@ -14,15 +14,15 @@ use crate::sync::{Method, SyncSet};
 fn the_downtime_begins_with_the_last_commit_of_a_drain() {
     let ago = |seconds| NOW - Duration::from_secs(seconds);
     let mut scene = Scene::new();
-    scene.local.last_writable = Some(LastWritable {
+    scene.local.epochs.last_writable = Some(LastWritable {
         epoch: Epoch(1),
         at: NOW,
         basis: Basis::Serving,
         downtime_ms: None,
     });
     for (drain, commit, expected) in [(None, 3, 0), (Some(5), 3, 3), (Some(5), 60, 5)] {
-        scene.local.draining_since = drain.map(ago);
-        scene.local.wal_advanced_at = ago(commit);
+        scene.local.planned.draining_since = drain.map(ago);
+        scene.local.wal.advanced_at = ago(commit);
         assert_eq!(
             scene.own_report().last_writable.map(|it| it.at),
             Some(ago(expected))
@@ -35,7 +35,7 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
     let ago = |ms| NOW - Duration::from_millis(ms);
     for (has_answered_since, expected) in [(false, 1_900), (true, 400)] {
         let mut scene = super::primary::serving_with(Vec::new());
-        scene.local.last_writable = Some(LastWritable {
+        scene.local.epochs.last_writable = Some(LastWritable {
             epoch: Epoch(1),
             at: NOW,
             basis: Basis::Serving,
@@ -43,7 +43,7 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
         });
         scene.local.record_failure(ago(1_900));
         if has_answered_since {
-            let probe = scene.local.probe.clone().expect("it serves");
+            let probe = scene.local.run.probe.clone().expect("it serves");
             scene.local.record_probe(probe);
         }
         scene.local.record_failure(ago(400));
@@ -57,28 +57,28 @@ fn the_downtime_of_a_crash_begins_with_its_first_sign() {
 fn awaiting_logins() -> (Scene, Mono) {
     let mut scene = super::primary::serving_with(Vec::new());
     let requested = NOW - Duration::from_secs(4);
-    scene.local.probe.as_mut().expect("serves").at = NOW;
+    scene.local.run.probe.as_mut().expect("serves").at = NOW;
     scene.local.request_stop(StopMode::Fast, requested);
-    scene.local.is_stop_delayed = true;
+    scene.local.run.is_stop_delayed = true;
     (scene, requested)
 }
 
 /// When the downtime begins if PostgreSQL gets the signal now.
 fn send_stop(scene: &mut Scene) -> Option<Mono> {
-    scene.local.last_writable = scene.last_writable();
-    scene.local.is_stop_delayed = false;
-    scene.local.last_writable = scene.last_writable();
-    scene.local.last_writable.map(|it| it.at)
+    scene.local.epochs.last_writable = scene.last_writable();
+    scene.local.run.is_stop_delayed = false;
+    scene.local.epochs.last_writable = scene.last_writable();
+    scene.local.epochs.last_writable.map(|it| it.at)
 }
 
 #[test]
 fn commits_while_a_stop_waits_for_logins_are_no_downtime() {
     for (committed_s, expected_s) in [(1, 1), (60, 4)] {
         let ((mut scene, _), ago) = (awaiting_logins(), |it| NOW - Duration::from_secs(it));
-        scene.local.wal_advanced_at = ago(committed_s);
+        scene.local.wal.advanced_at = ago(committed_s);
         assert_eq!(send_stop(&mut scene), Some(ago(expected_s)));
         // Later WAL is PostgreSQL's own.
-        scene.local.wal_advanced_at = NOW;
+        scene.local.wal.advanced_at = NOW;
         assert_eq!(scene.last_writable().map(|it| it.at), Some(ago(expected_s)));
     }
 }
@@ -86,7 +86,7 @@ fn commits_while_a_stop_waits_for_logins_are_no_downtime() {
 #[test]
 fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
     let (mut scene, requested) = awaiting_logins();
-    scene.local.probe.as_mut().expect("serves").at = requested;
+    scene.local.run.probe.as_mut().expect("serves").at = requested;
     scene.local.record_probe(Probe {
         at: NOW,
         received: crate::Lsn(1),
@@ -100,7 +100,7 @@ fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
     for is_commit_waiting in [true, false] {
         let (mut scene, requested) = awaiting_logins();
-        scene.local.wal_advanced_at = requested;
+        scene.local.wal.advanced_at = requested;
         let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
         scene.local.synchronous.record_start(set, true);
         scene.local.record_probe(Probe {
@@ -131,9 +131,12 @@ fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
         length: Duration::from_secs(4),
     };
     for opening in [(Some(NOW), None), (None, Some(gap))] {
-        (scene.local.gate_opened_at, scene.local.lease.last_gap) = opening;
+        (
+            scene.local.epochs.gate_opened_at,
+            scene.local.lease.last_gap,
+        ) = opening;
         for (age_ms, basis) in [(10, None), (0, Some(Basis::Serving))] {
-            scene.local.probe.as_mut().expect("it answers").at =
+            scene.local.run.probe.as_mut().expect("it answers").at =
                 NOW - Duration::from_millis(age_ms);
             assert_eq!(scene.own_report().last_writable.map(|it| it.basis), basis);
         }
@@ -168,7 +171,7 @@ fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
 #[test]
 fn a_primary_decides_again_when_its_last_probe_expires() {
     let mut scene = super::primary::serving_with(Vec::new());
-    scene.local.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(1999);
+    scene.local.run.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(1999);
     assert_eq!(scene.decide().wake_at, NOW + Duration::from_millis(1));
 }
 

@@ -347,7 +347,7 @@ fn the_timeline_of_stopped_data_is_not_assigned() {
     let mut scene = Scene::new();
     scene.run_detached_standby(at(2, 0x1000, &[]));
     scene.local.tree = Tree::Empty;
-    scene.local.probe = None;
+    scene.local.run.probe = None;
     scene.local.data = Data::Unfinished;
     assert_eq!(scene.own_report().timeline, Some(TimelineId(2)));
     scene.revoke(expired());

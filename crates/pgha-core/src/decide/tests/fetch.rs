@@ -63,20 +63,20 @@ fn wal_of_an_ineligible_member_is_fetched_first() {
     let upstream = followed(&scene.decide()).expect("it follows");
     assert_eq!(upstream.node, name(3));
     scene.local.set_upstream(upstream, NOW);
-    let probe = scene.local.probe.as_mut().expect("answers");
+    let probe = scene.local.run.probe.as_mut().expect("answers");
     probe.received = Lsn(0xFFF);
     assert!(
         super::fixtures::begun_jobs(&scene.decide()).is_empty(),
         "a byte is missing"
     );
     assert_eq!(scene.elected(), None);
-    scene.local.probe.as_mut().expect("answers").received = Lsn(0x1000);
+    scene.local.run.probe.as_mut().expect("answers").received = Lsn(0x1000);
     assert_eq!(
         super::fixtures::begun_jobs(&scene.decide()),
         [JobKind::DetachAndReadEnd]
     );
 
-    scene.local.upstream = None;
+    scene.local.run.upstream = None;
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 }
@@ -96,7 +96,7 @@ fn a_fetch_times_out() {
     scene.state.settings.max_lag_on_failover = 0x100;
     assert_eq!(scene.elected(), None);
     assert_eq!(requested_fetch(&scene), None, "after a pause");
-    let (_, requested_at) = scene.local.fetch.as_mut().expect("ordered");
+    let (_, requested_at) = scene.local.leader.fetch.as_mut().expect("ordered");
     *requested_at = NOW - Duration::from_secs(10);
     assert!(
         requested_fetch(&scene).is_some(),

@@ -37,7 +37,7 @@ fn diverged_data_is_not_read_without_a_quorum() {
     let mut scene = diverged();
     scene.raft.quorum = false;
     assert_eq!(scene.decide().why.reason, Some(Reason::Diverged));
-    scene.local.settled = Some(at(1, 0x1000, &[]));
+    scene.local.wal.settled = Some(at(1, 0x1000, &[]));
     assert_eq!(scene.decide().why.reason, Some(Reason::NoQuorum));
 }
 
@@ -112,7 +112,7 @@ fn a_slot_that_moves_back_retains_no_more_wal() {
 
 /// The primary accepts three receivers, and has no WAL for them.
 pub(super) fn reject_receivers(local: &mut Local) {
-    let settled = local.settled.clone();
+    let settled = local.wal.settled.clone();
     let upstream = Upstream {
         node: name(3),
         epoch: Epoch(2),
@@ -123,7 +123,7 @@ pub(super) fn reject_receivers(local: &mut Local) {
     for ms in [900, 600, 300] {
         let at = NOW - Duration::from_millis(ms);
         for (at, receiver) in [(at, Some(ms)), (at + Duration::from_millis(50), None)] {
-            let probe = local.probe.clone().expect("answered");
+            let probe = local.run.probe.clone().expect("answered");
             local.record_probe(Probe {
                 at,
                 streaming: receiver.is_some(),
@@ -132,8 +132,8 @@ pub(super) fn reject_receivers(local: &mut Local) {
             });
         }
     }
-    local.upstream = None;
-    local.settled = settled;
+    local.run.upstream = None;
+    local.wal.settled = settled;
 }
 
 #[test]
@@ -157,13 +157,13 @@ fn streaming() -> Scene {
         since: NOW,
         pinned: None,
     };
-    scene.local.upstream = Some(Upstream {
+    scene.local.run.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: slot_name(TimelineId(1), &name(1)),
         address: scene.state.members[&name(2)].addresses.postgres.clone(),
     });
-    scene.local.probe = Some(Probe {
+    scene.local.run.probe = Some(Probe {
         in_recovery: true,
         ..Probe::default()
     });
@@ -175,7 +175,7 @@ fn streaming() -> Scene {
 fn a_replica_drops_the_slots_of_the_time_when_it_was_primary() {
     let mut scene = streaming();
     assert_eq!(scene.decide().actions, []);
-    let probe = scene.local.probe.as_mut().expect("it answers");
+    let probe = scene.local.run.probe.as_mut().expect("it answers");
     probe.slots = vec![SlotReport {
         name: slot_name(TimelineId(1), &name(3)),
         restart_lsn: None,
@@ -193,7 +193,7 @@ fn a_manually_promoted_member_drops_its_slots() {
         scene.me.nonce = Nonce(20);
         scene.raft.leads = false;
         scene.run_detached_standby(at(timeline, 0x1000, &[]));
-        let probe = scene.local.probe.get_or_insert_default();
+        let probe = scene.local.run.probe.get_or_insert_default();
         probe.slots = vec![SlotReport {
             name: slot_name(TimelineId(1), &name(1)),
             restart_lsn: None,
@@ -208,7 +208,7 @@ fn a_manually_promoted_member_drops_its_slots() {
 #[test]
 fn a_replica_whose_settings_are_too_low_for_the_primary_is_restarted() {
     let mut scene = streaming();
-    let probe = scene.local.probe.as_mut().expect("it answers");
+    let probe = scene.local.run.probe.as_mut().expect("it answers");
     probe.settings_too_low = true;
     let restarts = |scene: &mut Scene| {
         let decision = scene.decide();
@@ -227,14 +227,14 @@ fn a_replica_serves_reads_after_losing_primary_and_quorum() {
     scene.raft.quorum = false;
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
     for seconds in [1, 60] {
-        scene.local.detached_since = Some(NOW - Duration::from_secs(seconds));
+        scene.local.run.detached_since = Some(NOW - Duration::from_secs(seconds));
         let decision = scene.decide();
         let why = (decision.why.role, decision.why.state, decision.why.reason);
         let expected = (Role::Replica, MemberState::Fenced, Some(Reason::NoQuorum));
         assert_eq!(why, expected);
         assert_eq!(decision.actions, []);
     }
-    scene.local.probe = None;
+    scene.local.run.probe = None;
     assert_eq!(scene.decide().why.reason, Some(Reason::NotStreaming));
 }
 
@@ -242,20 +242,20 @@ fn a_replica_serves_reads_after_losing_primary_and_quorum() {
 fn rewound_data_that_never_gets_consistent_is_cloned() {
     let mut scene = Scene::new();
     scene.receive(serving_primary());
-    scene.local.rewound = Some(Epoch(1));
+    scene.local.wal.rewound = Some(Epoch(1));
     scene.local.tree = Tree::Standby {
         since: NOW,
         pinned: None,
     };
-    scene.local.upstream = Some(Upstream {
+    scene.local.run.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: "pgha_t1_n1".to_owned(),
         address: String::new(),
     });
-    scene.local.detached_since = Some(NOW - Duration::from_secs(60));
+    scene.local.run.detached_since = Some(NOW - Duration::from_secs(60));
     assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
-    scene.local.failed = Some(JobFailure {
+    scene.local.faults.job = Some(JobFailure {
         kind: JobKind::DetachAndReadEnd,
         at: NOW,
         count: 3,
@@ -287,8 +287,8 @@ fn a_fresh_clone_that_does_not_start_is_not_recloned() {
             never_replayed,
             ..cluster()
         }));
-        scene.local.start_failures.count = failures;
-        scene.local.start_failures.at = NOW - Duration::from_secs(31);
+        scene.local.faults.start.count = failures;
+        scene.local.faults.start.at = NOW - Duration::from_secs(31);
         scene.decide()
     };
     assert!(matches!(
@@ -352,7 +352,7 @@ fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
     });
     scene.local.record_probe(Probe::default());
     scene.local.set_data(rewound_to(1));
-    assert_eq!(scene.local.rewound, None);
+    assert_eq!(scene.local.wal.rewound, None);
 }
 
 /// A fresh clone of an empty cluster must not show 16 MiB of lag.
@@ -361,7 +361,7 @@ fn a_replica_that_catches_up_after_its_start_reports_no_lag() {
     let mut scene = Scene::new();
     scene.run_detached_standby(at(1, 0x900, &[]));
     let catches_up = |scene: &mut Scene, lag| {
-        scene.local.probe.as_mut().expect("answered").lag = lag;
+        scene.local.run.probe.as_mut().expect("answered").lag = lag;
         scene.own_report().catches_up
     };
     assert!(catches_up(&mut scene, None));
@@ -382,7 +382,7 @@ fn clones_that_never_stream_are_not_repeated_at_once() {
     let mut clones = 0;
     loop {
         scene.local.set_data(Data::Cluster(cluster()));
-        scene.local.start_failures.count = 3;
+        scene.local.faults.start.count = 3;
         let Some(job) = begun_jobs(&scene.decide()).pop() else {
             break;
         };
@@ -397,6 +397,6 @@ fn clones_that_never_stream_are_not_repeated_at_once() {
         });
     }
     assert_eq!((clones, scene.decide().why.state), (3, MemberState::Failed));
-    scene.local.unproven_clones = Some((3, NOW - Duration::from_secs(60)));
+    scene.local.faults.unproven_clones = Some((3, NOW - Duration::from_secs(60)));
     assert_eq!(begun_jobs(&scene.decide()).len(), 1);
 }

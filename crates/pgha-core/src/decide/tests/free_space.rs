@@ -71,7 +71,7 @@ fn the_election_waits_for_a_member_with_free_space() {
     assert!(scene.elected().is_some());
     scene.since.phase = NOW - Duration::from_secs(1);
     assert_eq!(scene.elected(), None);
-    scene.local.free_space = FreeSpace::Full;
+    scene.local.host.free_space = FreeSpace::Full;
     assert!(scene.elected().is_some());
 }
 
@@ -107,15 +107,15 @@ fn a_primary_steps_down_only_if_exhausted_and_a_replica_has_free_space() {
 fn only_an_absent_member_loses_its_slot_to_free_space() {
     let mut scene = serving_with([1, 3].map(|id| slot(&name(id), false)).into());
     scene.receive(streaming(1, FreeSpace::Enough));
-    let probe = scene.local.probe.as_mut().expect("it answers");
+    let probe = scene.local.run.probe.as_mut().expect("it answers");
     probe.received = Lsn(1 << 30);
     for slot in &mut probe.slots {
         slot.restart_lsn = Some(Lsn::ZERO);
     }
     scene.since.phase = NOW - Duration::from_secs(60);
-    scene.local.absent_wal_max = Some(1 << 30);
+    scene.local.host.absent_wal_max = Some(1 << 30);
     assert_eq!(scene.decide().actions, []);
-    scene.local.absent_wal_max = Some(1 << 29);
+    scene.local.host.absent_wal_max = Some(1 << 29);
     let kept = vec![slot_name(TimelineId(1), &name(1))];
     assert_eq!(scene.decide().actions, [Action::KeepSlots(kept)]);
 }

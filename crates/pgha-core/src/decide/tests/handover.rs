@@ -77,7 +77,7 @@ fn a_planned_release_waits_for_the_shutdown_lsn_until_a_timeout() {
     scene.local.tree = Tree::Empty;
     let mut releases = |since: Duration, data: Data| {
         scene.local.data = data;
-        scene.local.releasable = Some(Releasable {
+        scene.local.epochs.releasable = Some(Releasable {
             epoch: Epoch(1),
             cause: "PostgreSQL was stopped".to_owned(),
             at: NOW - since,
@@ -99,7 +99,7 @@ fn a_member_starts_as_a_standby_right_after_a_failed_promotion() {
     scene.me.nonce = Nonce(3);
     scene.raft.leads = false;
     scene.promote_n3(false);
-    scene.local.served = Some(Epoch(2));
+    scene.local.epochs.served = Some(Epoch(2));
     scene.revoke(expired());
     scene.since.phase = NOW;
     scene.local.tree = Tree::Empty;
@@ -126,7 +126,7 @@ fn a_former_primary_does_not_start_as_a_standby_while_being_reelected() {
     scene.me.nonce = Nonce(2);
     scene.raft.leads = false;
     scene.local.tree = Tree::Empty;
-    scene.local.served = Some(Epoch(1));
+    scene.local.epochs.served = Some(Epoch(1));
     let starts = |scene: &Scene| scene.decide().actions == [Action::StartStandby { pinned: None }];
     assert!(!starts(&scene), "while that is on its way to n2");
     scene.since.phase = NOW - Duration::from_secs(10);
@@ -140,7 +140,7 @@ fn a_stop_is_deferred_until_the_start_is_confirmed() {
     scene.me.nonce = Nonce(2);
     scene.revoke(expired());
     let epoch = scene.state.epoch.0;
-    scene.local.served = Some(Epoch(1));
+    scene.local.epochs.served = Some(Epoch(1));
     scene.local.record_start(Tree::Standby {
         since: NOW,
         pinned: None,
@@ -172,17 +172,17 @@ pub(super) fn handing_over() -> (Scene, u64) {
     });
     scene.since.handover = NOW;
     scene.local.lease = held(1);
-    scene.local.gate_open = Some(Epoch(1));
+    scene.local.epochs.gate_open = Some(Epoch(1));
     scene.local.tree = Tree::Primary {
         epoch: Epoch(1),
         since: Mono::ZERO,
     };
-    scene.local.probe = Some(Probe {
+    scene.local.run.probe = Some(Probe {
         timeline: TimelineId(1),
         ..Probe::default()
     });
     let index = scene.state.handover.as_ref().map(|handover| handover.index);
-    scene.local.prepared = index;
+    scene.local.planned.prepared = index;
     (scene, index.expect("a handover"))
 }
 
@@ -210,7 +210,7 @@ fn the_primary_waits_for_poolers_until_a_timeout() {
     let asks = |scene: &Scene| scene.decide().actions.contains(&Action::PausePools(index));
     assert!(asks(&scene) && !stops(&scene));
 
-    scene.local.pausing = Some((index, NOW));
+    scene.local.planned.pausing = Some((index, NOW));
     assert!(!asks(&scene) && !stops(&scene));
     assert_eq!(scene.own_report().pauses_pools, Some(index));
     receive_target_report(&mut scene, false, Some(index - 1));
@@ -219,7 +219,7 @@ fn the_primary_waits_for_poolers_until_a_timeout() {
     assert!(stops(&scene));
 
     receive_target_report(&mut scene, false, None);
-    scene.local.pausing = Some((index, NOW - Duration::from_secs(5)));
+    scene.local.planned.pausing = Some((index, NOW - Duration::from_secs(5)));
     assert!(stops(&scene), "a transaction does not end");
 }
 
@@ -227,7 +227,7 @@ fn the_primary_waits_for_poolers_until_a_timeout() {
 fn the_primary_waits_for_proxies_until_a_timeout() {
     let (mut scene, index) = handing_over();
     receive_target_report(&mut scene, false, Some(index));
-    scene.local.has_proxy_sessions = true;
+    scene.local.planned.has_proxy_sessions = true;
     let decision = scene.decide();
     assert!(decision.drains_proxies && !stops(&scene));
 
@@ -235,7 +235,7 @@ fn the_primary_waits_for_proxies_until_a_timeout() {
     assert!(stops(&scene), "a transaction does not end");
     scene.local.record_drain(&Decision::idle(NOW), NOW);
     assert!(!stops(&scene), "the next drain has its own timeout");
-    scene.local.has_proxy_sessions = false;
+    scene.local.planned.has_proxy_sessions = false;
     assert!(stops(&scene));
 }
 

@@ -73,12 +73,12 @@ fn a_hung_disk_ends_the_epoch_only_for_a_replica_that_was_measured_to_work() {
     scene.state.paused = true;
     assert!(!has_action(&scene, &Action::Abandon));
     scene.state.paused = false;
-    scene.local.probe.as_mut().expect("answers").received = Lsn(1 << 40);
+    scene.local.run.probe.as_mut().expect("answers").received = Lsn(1 << 40);
     assert!(!has_action(&scene, &Action::Abandon), "the replica lags");
 
     scene.local.abandon();
     scene.local.set_hung(false);
-    assert!(scene.local.hung, "an answer does not take it back");
+    assert!(scene.local.run.hung, "an answer does not take it back");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
     let mut stopped = scene.local.clone();
     stopped.request_stop(StopMode::Fast, NOW);
     assert_eq!(
-        stopped.restarted_for_logins, None,
+        stopped.faults.restarted_for_logins, None,
         "it may restart as a replica"
     );
     let why = stopped.health_cause().expect("a cause");
@@ -199,7 +199,7 @@ fn replicas_restart_for_failing_logins_one_at_a_time() {
         assert!(!stops(&scene), "the other one does not stream");
         scene.receive(replica(other, DiskState::Working, false));
         assert!(stops(&scene));
-        scene.local.restarted_for_logins = Some(ago(60));
+        scene.local.faults.restarted_for_logins = Some(ago(60));
         assert!(!stops(&scene), "it has just done so");
     }
 }
@@ -234,11 +234,11 @@ fn a_standby_that_awaits_an_abandoned_timeline_is_restarted_once() {
         scene.run_detached_standby(at(1, 0x1000, &[]));
         let upstream = super::fixtures::followed(&scene.decide()).expect("it follows");
         scene.local.set_upstream(upstream, NOW);
-        scene.local.history_seen = TimelineId(2);
+        scene.local.stream.history_seen = TimelineId(2);
         assert!(!stops(&scene), "it would target timeline 2 again");
-        scene.local.history_seen = TimelineId(3);
+        scene.local.stream.history_seen = TimelineId(3);
         assert_eq!(stops(&scene), restarts);
-        scene.local.history_at_start = TimelineId(3);
+        scene.local.last_run.history_at_start = TimelineId(3);
         assert!(!stops(&scene));
     }
 }
@@ -254,7 +254,7 @@ fn a_standby_that_waits_at_an_abandoned_record_is_restarted_once() {
         scene.local.record_probe(Probe {
             at: since,
             is_at_abandoned_record: true,
-            ..scene.local.probe.clone().expect("it runs")
+            ..scene.local.run.probe.clone().expect("it runs")
         });
     };
     let data = scene.local.data.clone();
@@ -272,7 +272,7 @@ fn a_standby_that_waits_at_an_abandoned_record_is_restarted_once() {
         scene.local.record_exit();
         scene.local.set_data(data.clone());
         if is_first {
-            scene.local.abandoned_record = AbandonedRecord::default();
+            scene.local.faults.abandoned_record = AbandonedRecord::default();
         }
         wait_since(&mut scene, since);
         assert!(!stops(&scene), "{is_first}");

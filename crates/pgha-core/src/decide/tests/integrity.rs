@@ -47,7 +47,7 @@ fn elected(cause: Cause, own: Integrity, other: Integrity) -> Option<MemberName>
     let grant = scene.own_report().grant;
     let report = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
     (report.integrity, report.grant) = (other, grant);
-    scene.local.integrity = own;
+    scene.local.host.integrity = own;
     scene.elected().map(|(name, _)| name)
 }
 
@@ -94,7 +94,7 @@ fn data_with_integrity_problems_is_not_read() {
     ] {
         let mut scene = Scene::new();
         scene.run_detached_standby(at(1, 0x900, &[]));
-        scene.local.integrity = integrity;
+        scene.local.host.integrity = integrity;
         assert_eq!(scene.own_report().reading, Some(reading));
     }
 }
@@ -111,8 +111,8 @@ fn a_named_primary_with_a_collation_mismatch_keeps_its_gate_closed() {
             panic!("no primary")
         };
         (record.kind, record.opened) = (kind, false);
-        scene.local.gate_open = None;
-        scene.local.integrity = mismatched(accepted);
+        scene.local.epochs.gate_open = None;
+        scene.local.host.integrity = mismatched(accepted);
         let actions = scene.decide().actions;
         assert_eq!(actions.contains(&Action::OpenGate(Epoch(1))), opens);
         assert_eq!(actions.contains(&Action::Stop(StopMode::Fast)), stops);
@@ -190,8 +190,8 @@ fn a_corrupt_replica_is_recloned_once_from_a_clean_member() {
                 _ => None,
             });
         scene.local.set_upstream(follows.expect("it follows"), NOW);
-        scene.local.detached_since = None;
-        scene.local.integrity = corrupt();
+        scene.local.run.detached_since = None;
+        scene.local.host.integrity = corrupt();
         scene
     };
     let repairs = |scene: &Scene| scene.decide().actions.contains(&Action::Repair(CORRUPTION));
@@ -200,8 +200,8 @@ fn a_corrupt_replica_is_recloned_once_from_a_clean_member() {
     let obstacles: [fn(&mut Scene); 4] = [
         |scene| scene.state.paused = true,
         |scene| scene.state.settings.sync_mode = SyncMode::Strict,
-        |scene| scene.local.integrity.lacks_space_for_clone = true,
-        |scene| scene.local.repaired = Some(CORRUPTION),
+        |scene| scene.local.host.integrity.lacks_space_for_clone = true,
+        |scene| scene.local.faults.repaired = Some(CORRUPTION),
     ];
     for obstacle in obstacles {
         let mut scene = beside(clean_after(CORRUPTION));

@@ -29,7 +29,7 @@ fn an_unproven_timeline_is_rewound_unless_the_primary_descends_from_it() {
         scene.receive(serving);
         scene.raft.leads = false;
         scene.local.tree = Tree::Empty;
-        scene.local.settled = Some(position);
+        scene.local.wal.settled = Some(position);
         if let Some((epoch, range)) = scene.own_report().lost {
             let by = name(1);
             scene.apply(crate::Command::Lost { epoch, range, by });

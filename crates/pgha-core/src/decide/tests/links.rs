@@ -28,7 +28,7 @@ fn links_of_n3(scene: &mut Scene) -> &mut Links {
 /// The offer of n1 after a change, while n2 is the primary.
 fn offer(mode: SyncMode, change: impl FnOnce(&mut Scene)) -> Option<OfferKind> {
     let mut scene = cluster(mode);
-    scene.local.lineage_checked = true;
+    scene.local.last_run.lineage_checked = true;
     scene.receive(MemberReport {
         reading: Some(ReadStatus::Current),
         ..report_of(3)
@@ -48,7 +48,7 @@ fn the_primary_is_the_bad_end_only_if_two_members_fail_to_reach_it_but_not_each_
     ] {
         let offered = offer(SyncMode::Sync, |scene| {
             let failed = own.iter().map(|id| (port(*id), NOW));
-            scene.local.failed_connections.extend(failed);
+            scene.local.host.failed_connections.extend(failed);
             links_of_n3(scene).failing = others.iter().copied().map(port).collect();
         });
         assert_eq!(offered, Some(expected), "{own:?}, {others:?}");
@@ -119,7 +119,7 @@ fn a_member_with_bad_links_is_not_elected_while_the_raft_leadership_may_move() {
     links_of_n3(&mut scene).silent = [name(1), name(2)].into();
     let own = scene.state.members.get_mut(&name(1)).expect("a member");
     own.priority = 0;
-    scene.local.outranked_since = Some(NOW);
+    scene.local.leader.outranked_since = Some(NOW);
     scene.since.phase = NOW - Duration::from_secs(1);
     assert_eq!(scene.elected(), None);
     scene.since.phase = NOW - Duration::from_secs(4);
@@ -135,14 +135,14 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
     former.report.reason = Some(Reason::Suspended);
     former.report.links = Links::default();
     former.report.wal_position.as_mut().expect("set").running = true;
-    let failures = &mut scene.local.failed_connections;
+    let failures = &mut scene.local.host.failed_connections;
     failures.insert((name(2), Port::Postgres), NOW);
     assert_eq!(scene.elected(), Some((name(2), StartKind::Reinstatement)));
     links_of_n3(&mut scene).failing = [(name(2), Port::Raft)].into();
     assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 
     // The whole network was down.
-    let failures = &mut scene.local.failed_connections;
+    let failures = &mut scene.local.host.failed_connections;
     failures.insert((name(3), Port::Raft), NOW);
     let failing = &mut links_of_n3(&mut scene).failing;
     failing.insert((name(1), Port::Raft));
@@ -185,7 +185,11 @@ fn an_election_does_not_wait_for_a_target_that_no_member_reaches() {
     scene.receive_position(3, at(1, 0x1000, &[]), false);
     scene.since.phase = NOW - Duration::from_secs(1);
     let port = (name(2), Port::Raft);
-    scene.local.failed_connections.insert(port.clone(), NOW);
+    scene
+        .local
+        .host
+        .failed_connections
+        .insert(port.clone(), NOW);
     assert_eq!(scene.elected(), None);
     links_of_n3(&mut scene).failing = [port].into();
     assert!(scene.elected().is_some());

@@ -37,7 +37,7 @@ fn lost_wal_is_reported_and_kept_until_it_is_journaled() {
 #[test]
 fn lost_wal_is_reported_to_the_end_of_its_page() {
     let mut scene = diverged();
-    scene.local.wal_page_bytes = 0x2000;
+    scene.local.wal.page_bytes = 0x2000;
     let reported = |scene: &Scene| {
         scene
             .own_report()
@@ -51,7 +51,7 @@ fn lost_wal_is_reported_to_the_end_of_its_page() {
     assert_eq!(reported(&scene), Some((Lsn(0x1000), Lsn(u64::MAX))));
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(reported(&scene), None, "nothing was beyond");
-    scene.local.lost_wal_end = Some((TimelineId(1), Lsn(0x2008)));
+    scene.local.wal.lost_wal_end = Some((TimelineId(1), Lsn(0x2008)));
     assert_eq!(reported(&scene), Some((Lsn(0x1000), Lsn(0x4000))));
 }
 
@@ -59,13 +59,13 @@ fn lost_wal_is_reported_to_the_end_of_its_page() {
 #[test]
 fn lost_wal_of_removed_data_is_reported_after_a_reclone() {
     let mut scene = diverged();
-    scene.local.settled = None;
+    scene.local.wal.settled = None;
     scene.local.tree = Tree::Empty;
     scene.local.data = Data::Missing;
     assert_eq!(scene.own_report().lost, None, "nothing was held");
-    scene.local.lost_wal_end = Some((TimelineId(1), Lsn(0x1000)));
+    scene.local.wal.lost_wal_end = Some((TimelineId(1), Lsn(0x1000)));
     assert_eq!(scene.own_report().lost, None, "nothing was beyond");
-    scene.local.lost_wal_end = Some((TimelineId(1), Lsn(0x1200)));
+    scene.local.wal.lost_wal_end = Some((TimelineId(1), Lsn(0x1200)));
     let range = LostRange {
         from: Lsn(0x1000),
         to: Lsn(0x1200),
@@ -74,7 +74,7 @@ fn lost_wal_of_removed_data_is_reported_after_a_reclone() {
     let lost = Some((Epoch(2), range));
     assert_eq!(scene.own_report().lost, lost);
     scene.local.data = Data::Cluster(cluster());
-    scene.local.settled = Some(at(2, 0x1300, &[2]));
+    scene.local.wal.settled = Some(at(2, 0x1300, &[2]));
     assert_eq!(scene.own_report().lost, lost);
     scene.apply(Command::Lost {
         epoch: Epoch(2),
@@ -88,11 +88,11 @@ fn lost_wal_of_removed_data_is_reported_after_a_reclone() {
 #[test]
 fn lost_wal_of_unstartable_data_is_reported_before_a_reclone() {
     let mut scene = diverged();
-    scene.local.settled = None;
+    scene.local.wal.settled = None;
     scene.local.tree = Tree::Empty;
     scene.local.record_wal_end(TimelineId(1), Lsn(0x1200));
     assert_eq!(
-        scene.local.lost_wal_end, None,
+        scene.local.wal.lost_wal_end, None,
         "it may start, and tell itself"
     );
     for _ in 0..3 {

@@ -18,16 +18,16 @@ pub(super) fn following() -> Scene {
     scene.receive(primary);
     let upstream = followed(&scene.decide()).expect("it follows");
     scene.local.set_upstream(upstream, NOW);
-    scene.local.detached_since = None;
+    scene.local.run.detached_since = None;
     scene
 }
 
 #[test]
 fn a_replica_that_shuts_down_waits_for_proxies() {
     let mut scene = following();
-    scene.local.shutting_down = true;
+    scene.local.planned.shutting_down = true;
     for has_sessions in [true, false] {
-        scene.local.has_proxy_sessions = has_sessions;
+        scene.local.planned.has_proxy_sessions = has_sessions;
         let stops = scene
             .decide()
             .actions
@@ -44,7 +44,7 @@ fn a_primary_that_an_operator_stops_waits_for_proxies() {
         member.tags.stopped = true;
     }
     for has_sessions in [true, false] {
-        scene.local.has_proxy_sessions = has_sessions;
+        scene.local.planned.has_proxy_sessions = has_sessions;
         assert_eq!(super::handover::stops(&scene), !has_sessions);
     }
 }
@@ -153,7 +153,10 @@ fn a_former_primary_is_inspected_before_it_is_recloned() {
     scene.local = Local {
         data: Data::Cluster(cluster()),
         tree: Tree::Empty,
-        adopted: Epoch(1),
+        epochs: Epochs {
+            adopted: Epoch(1),
+            ..Epochs::default()
+        },
         ..Local::default()
     };
     scene
@@ -165,11 +168,11 @@ fn a_former_primary_is_inspected_before_it_is_recloned() {
     };
     let begun = scene.decide().actions;
     assert_eq!(begun, [Action::StartStandby { pinned: None }]);
-    scene.local.start_failures.count = 1;
+    scene.local.faults.start.count = 1;
     let begun = scene.decide().actions;
     assert!(clones(&begun), "it cannot be read: {begun:?}");
-    scene.local.start_failures.count = 0;
-    scene.local.settled = Some(at(1, 0x1000, &[]));
+    scene.local.faults.start.count = 0;
+    scene.local.wal.settled = Some(at(1, 0x1000, &[]));
     let begun = scene.decide().actions;
     assert!(clones(&begun), "{begun:?}");
 }

@@ -64,7 +64,7 @@ impl Scene {
             verdict: None,
         });
         if who == 1 {
-            self.local.shadow = shadow;
+            self.local.upgrade.shadow = shadow;
             return;
         }
         let known = self.peers.remove(&name(who)).map(|peer| peer.report);
@@ -100,7 +100,7 @@ impl Scene {
     }
 
     fn task(&self, who: u64, data: SystemIdentifier) -> ShadowTask {
-        let adopted = self.local.adopted;
+        let adopted = self.local.epochs.adopted;
         self.state
             .shadow_task(&name(who), Some(data), adopted, true)
     }
@@ -317,7 +317,7 @@ fn former_data_is_stopped_and_exchanged_and_offered_to_no_reader_or_election() {
     assert!(scene.decide().actions.contains(&stops));
     scene.local.tree = Tree::Empty;
     assert_eq!(begun_jobs(&scene.decide()), [JobKind::Exchange]);
-    scene.local.adopted = Epoch(9);
+    scene.local.epochs.adopted = Epoch(9);
     assert_eq!(
         begun_jobs(&scene.decide()),
         [],

@@ -89,6 +89,7 @@ impl Scene {
         let blocked = self.decide().blocked;
         for second in 0..=seconds {
             self.local
+                .leader
                 .blocked
                 .record(&blocked, NOW + Duration::from_secs(second));
         }
@@ -310,7 +311,7 @@ fn starting_the_primary_of_a_paused_cluster_begins_an_election() {
 fn an_election_in_a_paused_cluster_starts_no_server_that_was_stopped_manually() {
     let mut scene = cluster();
     scene.revoke(Cause::Switchover);
-    (scene.local.tree, scene.local.left_stopped) = (Tree::Empty, true);
+    (scene.local.tree, scene.local.last_run.left_stopped) = (Tree::Empty, true);
     for is_paused in [true, false] {
         scene.state.paused = is_paused;
         let actions = scene.decide().actions;

@@ -22,13 +22,13 @@ fn report_target(scene: &mut Scene, received: u64, replayed: u64) {
 }
 
 fn probe(scene: &mut Scene) -> &mut Probe {
-    scene.local.probe.as_mut().expect("it answers")
+    scene.local.run.probe.as_mut().expect("it answers")
 }
 
 #[test]
 fn a_fast_shutdown_escalates_only_without_progress() {
     let (mut scene, _) = handing_over();
-    scene.local.stopping = Some((StopMode::Fast, NOW - LONG));
+    scene.local.run.stopping = Some((StopMode::Fast, NOW - LONG));
     assert!(
         scene
             .decide()
@@ -44,7 +44,7 @@ fn a_fast_shutdown_escalates_only_without_progress() {
 #[test]
 fn a_handover_outlasts_its_deadline_while_its_checkpoint_advances() {
     let (mut scene, _) = handing_over();
-    scene.local.prepared = None;
+    scene.local.planned.prepared = None;
     let checkpoint = begun_jobs(&scene.decide()).remove(0);
     scene.local.begin_job(checkpoint, NOW - LONG);
     (scene.since.handover, scene.raft.leads) = (NOW - LONG, true);
@@ -64,7 +64,8 @@ fn the_primary_serves_until_the_target_has_caught_up() {
         (5, 99, 99, false),
     ] {
         let (mut scene, _) = handing_over();
-        scene.local.preparation.checkpointed = (NOW - Duration::from_secs(waited), Lsn(100 * MIB));
+        scene.local.planned.preparation.checkpointed =
+            (NOW - Duration::from_secs(waited), Lsn(100 * MIB));
         report_target(&mut scene, received * MIB, replayed * MIB);
         assert_eq!(stops(&scene), is_ready, "{waited} {received} {replayed}");
     }
@@ -92,7 +93,7 @@ fn idle_sessions_leave_first_for_as_long_as_their_number_falls() {
     report_target(&mut scene, 0, 0);
     (probe(&mut scene).processes, probe(&mut scene).at) = (5000, NOW);
     assert_eq!(scene.decide().actions, [Action::DisconnectIdle]);
-    scene.local.has_proxy_sessions = true;
+    scene.local.planned.has_proxy_sessions = true;
     let decision = scene.decide();
     assert!(decision.drains_idle && !decision.drains_proxies && decision.actions.is_empty());
     scene
@@ -108,8 +109,8 @@ fn holders_of_advisory_locks_delay_the_drain_for_a_bounded_time() {
     let (mut scene, _) = handing_over();
     report_target(&mut scene, 0, 0);
     (
-        scene.local.has_proxy_sessions,
-        scene.local.preparation.checkpointed.0,
+        scene.local.planned.has_proxy_sessions,
+        scene.local.planned.preparation.checkpointed.0,
     ) = (true, NOW);
     assert!(!scene.decide().drains_proxies, "the locks are not known");
     probe(&mut scene).lock_holders = Some(Vec::new());
@@ -124,6 +125,6 @@ fn holders_of_advisory_locks_delay_the_drain_for_a_bounded_time() {
             .is_some_and(|it| it.ends_with("a, b, c and 1 more"))
     );
     let deadline_ms = scene.state.handover.as_ref().expect("begun").deadline_ms;
-    scene.local.preparation.checkpointed.0 = NOW - Duration::from_millis(deadline_ms / 3);
+    scene.local.planned.preparation.checkpointed.0 = NOW - Duration::from_millis(deadline_ms / 3);
     assert!(scene.decide().drains_proxies);
 }

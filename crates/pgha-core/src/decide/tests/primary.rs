@@ -14,12 +14,12 @@ pub(super) fn serving_with(slots: Vec<SlotReport>) -> Scene {
     scene.me.nonce = Nonce(2);
     scene.raft.leads = false;
     scene.local.lease = held(1);
-    scene.local.gate_open = Some(Epoch(1));
+    scene.local.epochs.gate_open = Some(Epoch(1));
     scene.local.tree = Tree::Primary {
         epoch: Epoch(1),
         since: NOW,
     };
-    scene.local.probe = Some(Probe {
+    scene.local.run.probe = Some(Probe {
         timeline: TimelineId(1),
         checkpointed: Some(TimelineId(1)),
         slots,
@@ -68,14 +68,14 @@ fn a_shutdown_without_a_quorum_stops_cleanly_before_the_lease_lapses() {
     };
     renewed(&mut scene, 600);
     assert_eq!(scene.decide().actions, [], "nobody asked for it");
-    scene.local.shutting_down = true;
+    scene.local.planned.shutting_down = true;
     renewed(&mut scene, 449);
     assert_eq!(scene.decide().actions, [], "somebody may take over yet");
     renewed(&mut scene, 450);
     let stops = [Action::DrainGate(Epoch(1)), Action::Stop(StopMode::Fast)];
     assert_eq!(scene.decide().actions, stops);
     // A stop request cannot be withdrawn.
-    scene.local.stopping = Some((StopMode::Fast, NOW));
+    scene.local.run.stopping = Some((StopMode::Fast, NOW));
     renewed(&mut scene, 0);
     assert_eq!(scene.decide().actions, stops);
 }
@@ -195,6 +195,6 @@ fn nothing_is_started_nor_promoted_while_the_lease_is_being_collected() {
 #[test]
 fn a_primary_whose_stop_is_no_longer_wanted_still_reports_it() {
     let mut scene = serving_with(Vec::new());
-    scene.local.stopping = Some((StopMode::Fast, NOW));
+    scene.local.run.stopping = Some((StopMode::Fast, NOW));
     assert_eq!(scene.decide().why.state, MemberState::Stopping);
 }

@@ -19,7 +19,7 @@ fn data_is_read_only_after_a_successful_lineage_check() {
     let status = |position: Option<Position>, quorum| {
         let mut scene = Scene::new();
         scene.run_detached_standby(at(1, 0x900, &[]));
-        scene.local.settled = position;
+        scene.local.wal.settled = position;
         scene.revoke(expired());
         scene.raft.quorum = quorum;
         status_of(&scene)
@@ -94,13 +94,13 @@ fn a_change_of_primary_interrupts_no_reader() {
         address: String::new(),
     };
     scene.local.set_upstream(upstream, NOW);
-    scene.local.detached_since = None;
+    scene.local.run.detached_since = None;
     assert_eq!(status_of(&scene), ReadStatus::Current);
     scene.revoke(expired());
     assert_eq!(status_of(&scene), ReadStatus::Current);
 
     let sent = |scene: &mut Scene, timeline| {
-        scene.local.probe.as_mut().expect("answered").timeline = TimelineId(timeline);
+        scene.local.run.probe.as_mut().expect("answered").timeline = TimelineId(timeline);
     };
     sent(&mut scene, 2);
     assert_eq!(
@@ -110,10 +110,10 @@ fn a_change_of_primary_interrupts_no_reader() {
     );
     sent(&mut scene, 1);
 
-    scene.local.upstream = None;
-    scene.local.settled = Some(at(1, 0x900, &[]));
+    scene.local.run.upstream = None;
+    scene.local.wal.settled = Some(at(1, 0x900, &[]));
     assert_eq!(status_of(&scene), ReadStatus::Current);
-    scene.local.unreplayed = Some(Unreplayed {
+    scene.local.wal.unreplayed = Some(Unreplayed {
         at: NOW,
         history_ahead: true,
     });
@@ -133,7 +133,7 @@ fn a_manual_promotion_stops_reads_before_a_probe_shows_it() {
     scene.local.record_recovery_exit(NOW);
     assert_eq!(status_of(&scene), ReadStatus::Refused);
     let answer = |scene: &mut Scene, at: Mono, in_recovery| {
-        let probe = scene.local.probe.clone().expect("answered");
+        let probe = scene.local.run.probe.clone().expect("answered");
         scene.local.record_probe(Probe {
             at,
             in_recovery,
@@ -222,8 +222,8 @@ fn replay_progress_is_known_from_the_stream_or_a_quorum() {
         ReplayProgress::Nothing,
         "no receiver yet"
     );
-    scene.local.detached_since = None;
-    let received = scene.local.probe.as_ref().map(|probe| probe.received);
+    scene.local.run.detached_since = None;
+    let received = scene.local.run.probe.as_ref().map(|probe| probe.received);
     let some = ReplayProgress::UpTo(received.expect("a probe"));
     assert_eq!(scene.replay_progress(), some);
     let report = |received| MemberReport {

@@ -21,7 +21,7 @@ fn election(cause: Cause, own: Readiness, other: Readiness, end: u64) -> Scene {
     let report = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
     (report.readiness, report.grant) = (other, grant);
     report.wal_position.as_mut().expect("it stands").running = true;
-    scene.local.readiness = own;
+    scene.local.host.readiness = own;
     scene
 }
 

@@ -32,7 +32,7 @@ fn diverged_data_waits_unless_it_has_no_commits() {
         to: Lsn(0x1200),
     }];
     for (commits, waits) in [(Some(1), true), (None, true), (Some(0), false)] {
-        scene.local.diverged_commits = Some((ranges.clone(), commits));
+        scene.local.wal.diverged_commits = Some((ranges.clone(), commits));
         let decision = scene.decide();
         assert_eq!(decision.why.reason == Some(Reason::DivergedWaiting), waits);
         assert_eq!(
@@ -63,7 +63,7 @@ fn restored_data_follows_nobody_and_is_put_back_after_a_failure() {
         is_restored: true,
         ..fixtures::cluster()
     });
-    scene.local.upstream = None;
+    scene.local.run.upstream = None;
     scene.run_detached_standby(at(1, 0x900, &[]));
     assert_eq!(followed(&scene.decide()), None);
     assert!(
@@ -141,7 +141,7 @@ fn a_failover_uses_neither_restored_data_nor_a_taken_timeline() {
     scene.peers.clear();
     scene.set_reported_flush(1, 0x1000);
     scene.local.data = Data::Missing;
-    scene.local.settled = None;
+    scene.local.wal.settled = None;
     scene.receive_position(3, at(1, 0x1000, &[]), false);
     let grant = &mut scene.peers.get_mut(&name(3)).expect("a peer").report.grant;
     grant.remembers = true;

@@ -31,7 +31,7 @@ fn begin_decided_job(scene: &mut Scene) -> JobKind {
 
 fn diverged() -> Scene {
     let mut scene = behind_n3();
-    scene.local.settled = Some(at(1, 0x2000, &[]));
+    scene.local.wal.settled = Some(at(1, 0x2000, &[]));
     if let Some(entry) = scene.state.journal.last_mut() {
         entry.lost = Some(LostRange {
             from: Lsn(0x1000),
@@ -178,10 +178,13 @@ fn a_cancelled_job_is_there_until_it_has_ended() {
         assert!(!scene.local.cancel_job(), "cancelled before");
         assert_eq!(scene.decide().actions, [], "it may still write");
         scene.local.fail_job("it was cancelled".to_owned(), NOW);
-        assert_eq!(scene.local.failed, None, "what was cancelled did not fail");
+        assert_eq!(
+            scene.local.faults.job, None,
+            "what was cancelled did not fail"
+        );
         assert_eq!(scene.local.data_replacement_job(), None);
         scene.local.set_data(Data::Cluster(cluster()));
-        scene.local.settled = Some(at(2, 0x1500, &[2]));
+        scene.local.wal.settled = Some(at(2, 0x1500, &[2]));
         assert!(starts(&scene.decide()));
     }
 }
@@ -216,7 +219,7 @@ fn a_member_with_an_upstream_reports_no_position() {
     scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.revoke(expired());
     assert!(scene.own_report().wal_position.is_some());
-    scene.local.upstream = Some(Upstream {
+    scene.local.run.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: "pgha_t1_n1".to_owned(),
@@ -235,8 +238,8 @@ fn failing_rewinds_and_clones_alternate_with_a_shared_backoff() {
         scene.local.fail_job("no space".to_owned(), NOW);
         // The source did not answer, and nothing was touched; the pause is over.
         scene.local.data = Data::Cluster(cluster());
-        scene.local.settled = Some(at(1, 0x2000, &[]));
-        if let Some(failure) = &mut scene.local.failed {
+        scene.local.wal.settled = Some(at(1, 0x2000, &[]));
+        if let Some(failure) = &mut scene.local.faults.job {
             assert_eq!(failure.count, tried, "one row");
             failure.at = Mono::ZERO;
         }
@@ -252,7 +255,7 @@ fn failing_rewinds_and_clones_alternate_with_a_shared_backoff() {
 #[test]
 fn shutdown_cancels_a_clone_but_not_a_rewind() {
     let mut scene = behind_n3();
-    scene.local.shutting_down = true;
+    scene.local.planned.shutting_down = true;
     for (kind, ends) in [
         (
             JobKind::Clone {
@@ -290,13 +293,13 @@ fn archived_wal_repairs_only_intact_undiverged_data() {
     assert!(scene.local.lacks_only_wal(&scene.state));
     let doubts: [fn(&mut Scene); 5] = [
         |scene| scene.run_detached_standby(at(7, 0x800, &[])),
-        |scene| scene.local.settled = None,
+        |scene| scene.local.wal.settled = None,
         |scene| {
             scene
                 .local
                 .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
         },
-        |scene| scene.local.rewound = Some(scene.state.epoch),
+        |scene| scene.local.wal.rewound = Some(scene.state.epoch),
         |scene| scene.local.record_start_failure(String::new(), NOW),
     ];
     for (number, doubt) in doubts.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use crate::settings::SyncMode;
 fn blocked(mode: SyncMode) -> Scene {
     let mut scene = synchronous(mode);
     scene.run_detached_standby(at(1, 0x1000, &[]));
-    let probe = scene.local.probe.as_mut().expect("it answers");
+    let probe = scene.local.run.probe.as_mut().expect("it answers");
     probe.is_replay_blocked = true;
     scene.receive(report_of(2));
     scene

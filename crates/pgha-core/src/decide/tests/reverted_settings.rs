@@ -31,7 +31,7 @@ fn scene() -> Scene {
     let mut scene = Scene::new();
     set(&mut scene, "1GB");
     set(&mut scene, "9TB");
-    scene.local.probe = Some(Probe::default());
+    scene.local.run.probe = Some(Probe::default());
     reject_value(&mut scene, "9TB");
     scene.receive(pending_restart(serving_primary()));
     scene.receive(pending_restart(report_of(3)));
@@ -43,7 +43,7 @@ fn reject_value(scene: &mut Scene, value: &str) {
         value: value.to_owned(),
         why: "no memory".to_owned(),
     };
-    scene.local.left_out = BTreeMap::from([("shared_buffers".to_owned(), left_out)]);
+    scene.local.host.left_out = BTreeMap::from([("shared_buffers".to_owned(), left_out)]);
 }
 
 fn running(report: MemberReport) -> MemberReport {

@@ -121,10 +121,10 @@ fn leading_primary() -> Scene {
     scene.raft.leader = Some(name(2));
     scene.raft.transfer_tried = None;
     scene.local.lease = held(1);
-    scene.local.gate_open = Some(Epoch(1));
+    scene.local.epochs.gate_open = Some(Epoch(1));
     scene.receive(report_of(1));
     scene.receive(report_of(3));
-    scene.local.outranked_since = Some(Mono::ZERO);
+    scene.local.leader.outranked_since = Some(Mono::ZERO);
     scene
 }
 
@@ -184,6 +184,6 @@ fn raft_leadership_stays_while_the_voters_change() {
     learner.peers.remove(&name(3));
     assert!(is_transferred(&learner));
     // A leader that is shutting down cannot wait.
-    joint.local.shutting_down = true;
+    joint.local.planned.shutting_down = true;
     assert!(is_transferred(&joint));
 }

@@ -63,7 +63,7 @@ impl Scene {
         });
         scene.apply(primary(1, 2, StartKind::Initial, 1, 1, 0));
         scene.apply(opened(1, 1, None));
-        scene.local.adopted = Epoch(1);
+        scene.local.epochs.adopted = Epoch(1);
         scene.local.data = Data::Cluster(cluster());
         scene
     }
@@ -71,7 +71,7 @@ impl Scene {
     pub(super) fn apply(&mut self, command: Command) {
         self.index += 1;
         self.state.apply(self.index, &command).expect("accepted");
-        self.local.adopted = self.state.epoch;
+        self.local.epochs.adopted = self.state.epoch;
     }
 
     /// Revokes the newest epoch for this cause, 10 s in the past.
@@ -214,13 +214,13 @@ impl Scene {
             since: NOW,
             pinned: None,
         };
-        self.local.probe = Some(Probe {
+        self.local.run.probe = Some(Probe {
             in_recovery: true,
             timeline: position.timeline,
             received: position.end,
             replayed: position.end,
             ..Probe::default()
         });
-        self.local.settled = Some(position);
+        self.local.wal.settled = Some(position);
     }
 }

@@ -105,7 +105,13 @@ fn only_promotable_replicas_with_feedback_have_copies() {
     let drops = |scene: &Scene| kept(scene).map(|(_, drop)| drop);
     let stale = Some(vec!["changes".to_owned()]);
     let mut synced = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
-    synced.local.probe.as_mut().expect("it answers").syncs_slots = true;
+    synced
+        .local
+        .run
+        .probe
+        .as_mut()
+        .expect("it answers")
+        .syncs_slots = true;
     assert_eq!((drops(&synced), compared(&synced)), (stale.clone(), None));
     let mut silent = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
     declare(
@@ -127,7 +133,7 @@ fn only_promotable_replicas_with_feedback_have_copies() {
 fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
     let ready = |turn| {
         let mut scene = scene(Some(user_slot("changes", PRIMARY_SLOT_LSN)), turn);
-        scene.local.slot_copies.ready.insert("changes".to_owned());
+        scene.local.slots.copies.ready.insert("changes".to_owned());
         scene
     };
     let stops = |scene: &Scene| {
@@ -158,11 +164,11 @@ fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
     assert!(tried.own_report().expects_restart());
     tried.local.record_start(standby);
     assert!(tried.own_report().expects_restart());
-    assert!(tried.local.slot_copies.ready.is_empty());
+    assert!(tried.local.slots.copies.ready.is_empty());
     let mut again = ready(true);
-    again.local.slot_copies.restarted = tried.local.slot_copies.restarted;
+    again.local.slots.copies.restarted = tried.local.slots.copies.restarted;
     assert_eq!(stops(&again), (false, false), "it brought no copy");
-    again.local.slot_copies.ready.insert("others".to_owned());
+    again.local.slots.copies.ready.insert("others".to_owned());
     assert_eq!(stops(&again), (true, true));
 }
 
@@ -195,7 +201,7 @@ fn the_primary_gives_one_replica_its_turn() {
 #[test]
 fn a_copy_is_good_for_the_primary_that_it_was_compared_with() {
     let mut scene = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
-    let upstream = scene.local.upstream.clone().expect("it follows");
+    let upstream = scene.local.run.upstream.clone().expect("it follows");
     let good = || SlotComparison {
         retains_catalog_rows: true,
         safe: ["changes".to_owned()].into(),
@@ -203,19 +209,19 @@ fn a_copy_is_good_for_the_primary_that_it_was_compared_with() {
     };
     let (local, now) = (&mut scene.local, NOW);
     local.record_slot_comparison(upstream.clone(), good(), now);
-    assert!(local.slot_copies.is_usable("changes") && !local.slot_copies.is_usable("others"));
+    assert!(local.slots.copies.is_usable("changes") && !local.slots.copies.is_usable("others"));
     local.set_upstream(upstream.clone(), now + Duration::from_secs(10));
-    assert!(local.slot_copies.is_usable("changes"), "after a restart");
+    assert!(local.slots.copies.is_usable("changes"), "after a restart");
     local.set_upstream(upstream.clone(), now + Duration::from_secs(60));
     assert!(
-        !local.slot_copies.is_usable("changes"),
+        !local.slots.copies.is_usable("changes"),
         "its slot may have been dropped"
     );
 
     local.record_slot_comparison(upstream.clone(), good(), now);
     local.record_slot_comparison(upstream.clone(), SlotComparison::default(), now);
     assert!(
-        !local.slot_copies.is_usable("changes"),
+        !local.slots.copies.is_usable("changes"),
         "feedback has ended"
     );
 
@@ -225,21 +231,21 @@ fn a_copy_is_good_for_the_primary_that_it_was_compared_with() {
         ..upstream.clone()
     };
     local.set_upstream(next, now);
-    assert!(!local.slot_copies.is_usable("changes"));
+    assert!(!local.slots.copies.is_usable("changes"));
     local.record_slot_comparison(upstream, good(), now);
-    assert!(!local.slot_copies.is_usable("changes"), "a late answer");
+    assert!(!local.slots.copies.is_usable("changes"), "a late answer");
 }
 
 /// A primary that is elected again without having followed another one.
 #[test]
 fn the_slots_of_a_former_primary_stay_usable_until_it_follows() {
     let mut scene = scene(None, false);
-    let upstream = scene.local.upstream.clone().expect("it followed");
+    let upstream = scene.local.run.upstream.clone().expect("it followed");
     scene.local.set_data(Data::Cluster(DataCluster {
         was_primary: true,
         ..DataCluster::default()
     }));
-    assert!(scene.local.slot_copies.is_usable("changes"));
+    assert!(scene.local.slots.copies.is_usable("changes"));
     scene.local.set_upstream(upstream, NOW);
-    assert!(!scene.local.slot_copies.is_usable("changes"));
+    assert!(!scene.local.slots.copies.is_usable("changes"));
 }

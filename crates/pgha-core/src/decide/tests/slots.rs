@@ -68,7 +68,7 @@ fn without_use_slots_a_member_that_is_away_keeps_no_wal() {
         state: MemberState::Streaming,
         ..report_of(1)
     });
-    let probe = scene.local.probe.as_mut().expect("it answers");
+    let probe = scene.local.run.probe.as_mut().expect("it answers");
     probe.received = Lsn(1 << 30);
     for slot in &mut probe.slots {
         slot.restart_lsn = Some(Lsn(1 << 20));
@@ -100,7 +100,7 @@ fn a_slot_that_is_only_advanced_is_dropped_for_its_xmin() {
         (1, 0, None),
     ] {
         let mut scene = scene(Duration::ZERO, &[1, 3]);
-        let probe = scene.local.probe.as_mut().expect("it answers");
+        let probe = scene.local.run.probe.as_mut().expect("it answers");
         probe.received = Lsn(1 << 30);
         probe.idle_xmin_slots = vec![slot_name(TimelineId(1), &name(3))];
         scene.receive(MemberReport {

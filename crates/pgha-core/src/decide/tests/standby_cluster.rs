@@ -50,7 +50,7 @@ fn demoted(system_identifier: SystemIdentifier) -> Scene {
     let mut scene = Scene::new();
     scene.apply(operation(source(system_identifier)));
     scene.revoke(expired());
-    scene.local.source = Some(ObservedSource {
+    scene.local.stream.source = Some(ObservedSource {
         address: SOURCE_ADDRESS.to_owned(),
         status: SourceStatus {
             history: history(system_identifier),
@@ -95,8 +95,8 @@ fn the_primary_stops_and_no_other_takes_its_place() {
         since: Mono::ZERO,
     };
     scene.local.lease = held(1);
-    scene.local.gate_open = Some(scene.state.epoch);
-    scene.local.probe = Some(Probe {
+    scene.local.epochs.gate_open = Some(scene.state.epoch);
+    scene.local.run.probe = Some(Probe {
         timeline: TimelineId(1),
         ..Probe::default()
     });
@@ -105,13 +105,13 @@ fn the_primary_stops_and_no_other_takes_its_place() {
         begun_jobs(&scene.decide())[..],
         [JobKind::Checkpoint { .. }]
     ));
-    scene.local.prepared = scene.state.handover.as_ref().map(|handover| handover.index);
+    scene.local.planned.prepared = scene.state.handover.as_ref().map(|handover| handover.index);
     let stops = |scene: &Scene| {
         let actions = scene.decide().actions;
         actions.contains(&Action::Stop(StopMode::Fast))
     };
     assert!(stops(&scene));
-    scene.local.prepared = None;
+    scene.local.planned.prepared = None;
     scene.apply(Command::HandoverEnd {
         epoch: scene.state.epoch,
         why: String::new(),
@@ -156,13 +156,14 @@ fn a_replica_follows_the_source_once_their_histories_are_compared() {
         "it has more than the source took over"
     );
     scene.local.tree = Tree::Empty;
-    scene.local.probe = None;
+    scene.local.run.probe = None;
     assert!(matches!(
         begun_jobs(&scene.decide())[..],
         [JobKind::Rewind { .. }]
     ));
     scene.run_detached_standby(at(2, 0x1100, &[]));
-    scene.local.settled.as_mut().expect("read").fork_ids = [(TimelineId(2), "other".into())].into();
+    scene.local.wal.settled.as_mut().expect("read").fork_ids =
+        [(TimelineId(2), "other".into())].into();
     scene.local.tree = Tree::Empty;
     assert!(matches!(
         begun_jobs(&scene.decide())[..],
@@ -178,6 +179,7 @@ fn a_long_history_does_not_hold_back_the_level_that_can_carry_it() {
     scene.receive(report_of(3));
     let long = &mut scene
         .local
+        .stream
         .source
         .as_mut()
         .expect("it answers")
@@ -205,7 +207,7 @@ fn only_one_member_clones_from_the_source() {
     let mut scene = demoted(SystemIdentifier(1234));
     scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.local.tree = Tree::Empty;
-    scene.local.probe = None;
+    scene.local.run.probe = None;
     assert!(
         begun_jobs(&scene.decide()).is_empty(),
         "the source may be another one"
@@ -262,7 +264,7 @@ fn members_stream_from_the_first_one_while_it_is_close() {
         first.system_identifier = Some(IDENTIFIER);
         (first.received, first.upstream) = (Some(Lsn(end)), Some(from.into()));
         scene.receive(first);
-        scene.local.left_upstream = left.map(|at| (name(1), at));
+        scene.local.stream.left_upstream = left.map(|at| (name(1), at));
         followed(&scene.decide()).expect("it follows").node.0
     };
     assert_eq!(upstream(0x2000, SOURCE_ADDRESS, None), "n1");
@@ -305,7 +307,7 @@ fn a_member_whose_wal_the_source_has_removed_is_cloned_once() {
     let upstream = followed(&scene.decide()).expect("it follows");
     scene.local.set_upstream(upstream, Mono::ZERO);
     super::follow::reject_receivers(&mut scene.local);
-    scene.local.upstream = None;
+    scene.local.run.upstream = None;
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert!(clones_once_stopped(&mut scene));
     scene.local.finish_job(JobDone::Replaced {
@@ -325,7 +327,7 @@ fn rewound_data_that_never_becomes_consistent_is_cloned() {
         since: Mono::ZERO,
         pinned: None,
     };
-    scene.local.rewound = Some(scene.state.epoch);
+    scene.local.wal.rewound = Some(scene.state.epoch);
     assert_eq!(
         scene.decide().actions,
         [Action::Stop(StopMode::Fast)],
@@ -346,8 +348,20 @@ fn a_bad_link_to_the_source_causes_no_clone() {
     adopt_history(&mut scene);
     scene.run_detached_standby(at(1, 0x1000, &[]));
     super::follow::reject_receivers(&mut scene.local);
-    scene.local.source.as_mut().expect("it answers").oldest_wal = Some(Lsn(0x1000));
+    scene
+        .local
+        .stream
+        .source
+        .as_mut()
+        .expect("it answers")
+        .oldest_wal = Some(Lsn(0x1000));
     assert!(followed(&scene.decide()).is_some());
-    scene.local.source.as_mut().expect("it answers").oldest_wal = Some(Lsn(0x1001));
+    scene
+        .local
+        .stream
+        .source
+        .as_mut()
+        .expect("it answers")
+        .oldest_wal = Some(Lsn(0x1001));
     assert!(clones_once_stopped(&mut scene));
 }

@@ -22,7 +22,7 @@ fn lapsed() -> Scene {
     (scene.me.name, scene.me.nonce) = (name(2), Nonce(2));
     scene.raft.leads = false;
     scene.local.assume_primary(Epoch(1), Mono::ZERO);
-    scene.local.gate_open = Some(Epoch(1));
+    scene.local.epochs.gate_open = Some(Epoch(1));
     let timing = LeaseTiming::from_millis(1500).expect("valid");
     scene.local.lease = LeaseView {
         hold: Hold::Lapsed,
@@ -54,8 +54,8 @@ fn a_suspended_primary_is_killed_once_it_cannot_resume() {
             members.for_each(|it| it.tags.stopped = true);
         },
         |scene| scene.local.lease.hold = Hold::Over,
-        |scene| scene.local.hung = true,
-        |scene| scene.local.shutting_down = true,
+        |scene| scene.local.run.hung = true,
+        |scene| scene.local.planned.shutting_down = true,
         |scene| scene.promote_n3(false),
     ];
     for (number, change) in changes.into_iter().enumerate() {
@@ -115,7 +115,7 @@ fn a_revoke_that_overtakes_the_opening_changes_no_primary() {
     scene.revoke(expired());
     scene.apply(primary(2, 2, StartKind::Promotion, 2, 1, 0x1000));
     scene.local.assume_primary(Epoch(2), NOW);
-    scene.local.gate_open = Some(Epoch(2));
+    scene.local.epochs.gate_open = Some(Epoch(2));
     scene.local.lease = LeaseView {
         hold: Hold::Superseded,
         ..held(2)

@@ -287,7 +287,7 @@ fn restarted() -> Scene {
         history_prefix: 0,
         steps: Vec::new(),
     };
-    scene.local.promoted = Some((opened, NOW));
+    scene.local.run.promoted = Some((opened, NOW));
     scene.local.synchronous.record_start(SyncSet::empty(), true);
     scene
 }
@@ -357,7 +357,7 @@ fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
             .map(|standbys| standbys.unconfirmed)
     };
     assert_eq!(reports(&scene), Some(0));
-    scene.local.gate_open = Some(Epoch(2));
+    scene.local.epochs.gate_open = Some(Epoch(2));
     assert_eq!(reports(&scene), Some(3));
 }
 

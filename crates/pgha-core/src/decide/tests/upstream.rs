@@ -98,7 +98,7 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
         for action in scene.decide().actions {
             if let Action::Follow(upstream) = action {
                 scene.local.set_upstream(upstream, NOW);
-                scene.local.detached_since = None;
+                scene.local.run.detached_since = None;
             }
         }
     };
@@ -118,12 +118,12 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
     );
     scene.local.begin_job(JobKind::DetachAndReadEnd, NOW);
     scene.local.job = None;
-    scene.local.upstream = None;
+    scene.local.run.upstream = None;
     scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.receive(streaming(3));
     assert_eq!(upstream_of(&scene), Some(name(2)), "it was left just now");
     point(&mut scene);
-    scene.local.left_upstream = Some((name(3), NOW - Duration::from_secs(30)));
+    scene.local.stream.left_upstream = Some((name(3), NOW - Duration::from_secs(30)));
     assert_eq!(
         scene.decide().actions,
         [Action::Begin(JobKind::DetachAndReadEnd)]

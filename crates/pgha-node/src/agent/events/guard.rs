@@ -73,7 +73,7 @@ impl Agent {
                 );
             }
             guard::Event::PostmasterExited { pid, status, .. } => {
-                if self.local.stopping.is_some() {
+                if self.local.run.stopping.is_some() {
                     tracing::info!(pid, ?status, "PostgreSQL exited");
                 } else {
                     tracing::warn!(pid, ?status, "PostgreSQL exited unexpectedly");
@@ -93,7 +93,7 @@ impl Agent {
                 }
                 // Only a refused start counts as a failed start: the guard may refuse another
                 // command because the start has not reached it yet.
-                if self.local.starting && command == "start" {
+                if self.local.run.starting && command == "start" {
                     self.count_start_failure(why.to_string());
                     self.handle_tree_empty();
                 }
@@ -156,8 +156,8 @@ impl Agent {
             .lease
             .deadlines
             .filter(|at| at.close <= report.seen_at);
-        match (report.cause, self.local.stopping) {
-            (guard::EmptyCause::Requested, Some(_)) if self.local.hung => {
+        match (report.cause, self.local.run.stopping) {
+            (guard::EmptyCause::Requested, Some(_)) if self.local.run.hung => {
                 "PostgreSQL stopped responding".to_owned()
             }
             (guard::EmptyCause::Escaped, _) => {

@@ -47,7 +47,7 @@ impl Agent {
                 unstarted,
             }) => {
                 self.local.set_data(data);
-                self.local.unstarted = unstarted;
+                self.local.wal.unstarted = unstarted;
                 if let Some((timeline, end)) = end {
                     self.local.record_wal_end(timeline, end);
                 }
@@ -71,7 +71,7 @@ impl Agent {
             }
             Event::LeftOutUsable => {
                 self.left_out.clear();
-                self.local.left_out.clear();
+                self.local.host.left_out.clear();
                 self.handled.parameters = 0;
             }
             Event::FollowFailed(upstream, error) => {
@@ -81,7 +81,7 @@ impl Agent {
             Event::Synchronized(applied) => self.handle_synchronized(applied),
             Event::Reconnected => self.probe_now(),
             Event::LinkTestFailed(port, at) => {
-                let last = self.local.failed_connections.entry(port).or_default();
+                let last = self.local.host.failed_connections.entry(port).or_default();
                 *last = at.max(*last);
             }
             Event::Slots(outcome) => {
@@ -91,13 +91,13 @@ impl Agent {
             }
             Event::SlotsCreated(created) => self.local.record_created_slots(created),
             Event::DeclaredSlots(error) => {
-                if let Some(error) = error.as_ref().filter(|_| self.local.slot_error != error) {
+                if let Some(error) = error.as_ref().filter(|_| self.local.slots.error != error) {
                     tracing::warn!(
                         error = error.text,
                         "a replication slot declared in slots.NAME is missing"
                     );
                 }
-                self.local.slot_error = error;
+                self.local.slots.error = error;
                 self.probe_now();
             }
             Event::SlotCopiesCompared(upstream, outcome) => {
@@ -105,7 +105,7 @@ impl Agent {
             }
             Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
             Event::IdleDisconnected => self.in_flight.disconnecting = false,
-            Event::StopSent => self.local.is_stop_delayed = false,
+            Event::StopSent => self.local.run.is_stop_delayed = false,
             Event::Proposed(failed) => {
                 (self.in_flight.proposing, self.in_flight.failed_proposal) = (false, failed);
             }
@@ -122,21 +122,21 @@ impl Agent {
             Event::WriteAccess => self.handled.members = 0,
             Event::ForceShutdown => self.force_shutdown(),
             Event::Pool(report) => self.local.set_pool_report(report),
-            Event::Backup(report) => self.local.backup = Some(*report),
+            Event::Backup(report) => self.local.host.backup = Some(*report),
             Event::Facts(facts) => self.update_silently(|published| published.facts = facts),
             Event::FreeSpace(free_space, absent_wal_max) => {
                 self.local
                     .set_free_space(free_space, absent_wal_max, clock::now());
             }
-            Event::Integrity(integrity) => self.local.integrity = integrity,
+            Event::Integrity(integrity) => self.local.host.integrity = integrity,
             // Until PostgreSQL answers, this may refer to its previous run.
-            Event::Binaries(_) if self.local.probe.is_none() => {}
+            Event::Binaries(_) if self.local.run.probe.is_none() => {}
             Event::Binaries(binaries) => {
-                self.local.binary_replaced = binaries.is_replaced;
+                self.local.run.binary_replaced = binaries.is_replaced;
                 self.binaries = binaries;
             }
             Event::Profile(hash) => self.profile = Some(hash),
-            Event::Shadow(shadow) => self.local.shadow = shadow,
+            Event::Shadow(shadow) => self.local.upgrade.shadow = shadow,
             Event::LocalOperations(operations) => {
                 self.update_silently(|published| published.local_operations = operations);
             }
@@ -146,7 +146,7 @@ impl Agent {
             Event::Withdraw(id) => self.local.requests.withdraw(&id),
             Event::Reload => {
                 let own = self.context.node.config.postgres.parameters.get();
-                self.local.own_parameters = own.redacted();
+                self.local.host.own_parameters = own.redacted();
                 self.retry_left_out();
                 self.handled.parameters = 0;
                 self.handled.members = 0;

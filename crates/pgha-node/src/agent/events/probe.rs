@@ -20,7 +20,7 @@ impl Agent {
                 if !self.is_postgres_running() {
                     return;
                 }
-                if self.local.probe.is_none()
+                if self.local.run.probe.is_none()
                     && let Some(worker) = &self.worker
                 {
                     worker.warm_up();
@@ -29,7 +29,7 @@ impl Agent {
                     Some(login_hang) => self.handle_silence(login_hang.since, &login_hang.error),
                     None => self.clear_hung(),
                 }
-                if self.local.rewound.is_some() {
+                if self.local.wal.rewound.is_some() {
                     self.has_rewind_marker.store(true, Ordering::Release);
                 }
                 if self.has_rewind_marker.swap(false, Ordering::AcqRel) {
@@ -62,7 +62,8 @@ impl Agent {
                 if !self.is_postgres_running() => {}
             ProbeReport::Login(error) => self.local.health.record_login(error, clock::now()),
             // On a full disk recovery polls for space.
-            ProbeReport::RecoveryProgress(_) if self.local.free_space == FreeSpace::Exhausted => {}
+            ProbeReport::RecoveryProgress(_)
+                if self.local.host.free_space == FreeSpace::Exhausted => {}
             ProbeReport::RecoveryProgress(step) => {
                 self.local.health.record_progress(Some(step), clock::now());
             }
@@ -90,6 +91,7 @@ impl Agent {
     fn log_override(&self, probe: &Probe) {
         let was_seen = self
             .local
+            .run
             .probe
             .as_ref()
             .is_some_and(|it| it.overrides_standbys);
@@ -140,7 +142,7 @@ impl Agent {
 
     pub(in crate::agent) fn abandon(&mut self) {
         self.local.abandon();
-        let problem = self.local.abandoned.clone().unwrap_or_default();
+        let problem = self.local.run.abandoned.clone().unwrap_or_default();
         self.publish_hung(&problem);
     }
 
@@ -166,7 +168,7 @@ impl Agent {
 
     /// Publishes to the lease thread whether PostgreSQL is hung.
     fn publish_hung(&self, error: &str) {
-        let hung = self.local.hung;
+        let hung = self.local.run.hung;
         if !self.context.holder.hung.swap(hung, Ordering::AcqRel) && hung {
             tracing::error!(
                 error,

@@ -63,7 +63,7 @@ impl Agent {
             return;
         };
         let events = self.events.0.clone();
-        let failures = self.local.start_failures.count;
+        let failures = self.local.faults.start.count;
         tokio::spawn(async move {
             let Ok(_directory) = worker.directory().await else {
                 return;
@@ -76,11 +76,11 @@ impl Agent {
     /// Handles the diagnosis made after `failures` failed starts. It is stale if the count has
     /// changed, because another start has failed or PostgreSQL has answered.
     pub(super) fn handle_start_diagnosis(&mut self, failures: u32, diagnosis: StartDiagnosis) {
-        if failures != self.local.start_failures.count {
+        if failures != self.local.faults.start.count {
             return;
         }
         match diagnosis {
-            StartDiagnosis::CausedByData => self.local.start_failures.unrelated_to_data = false,
+            StartDiagnosis::CausedByData => self.local.faults.start.unrelated_to_data = false,
             StartDiagnosis::Prevented(why) => {
                 tracing::error!(
                     why,
@@ -89,15 +89,15 @@ impl Agent {
                 self.local.record_start_blocked(why);
             }
             StartDiagnosis::LeftOut(parameters) => {
-                let own = &self.local.own_parameters;
+                let own = &self.local.host.own_parameters;
                 let of_cluster = parameters
                     .iter()
                     .filter(|(name, _)| !own.contains_key(*name));
-                self.local.left_out = of_cluster
+                self.local.host.left_out = of_cluster
                     .map(|(name, left_out)| (name.clone(), left_out.clone()))
                     .collect();
                 self.left_out = parameters;
-                self.local.start_failures = Failures::default();
+                self.local.faults.start = Failures::default();
             }
         }
     }
@@ -129,7 +129,7 @@ impl Agent {
 
     /// What is known about the PostgreSQL that just exited, if it was a primary.
     fn exited_primary_run(&self) -> Option<PrimaryRun> {
-        let timeline = match (&self.local.tree, &self.local.probe) {
+        let timeline = match (&self.local.tree, &self.local.run.probe) {
             (Tree::Primary { .. }, Some(probe)) if !probe.in_recovery => probe.timeline,
             _ => return None,
         };
@@ -151,7 +151,7 @@ impl Agent {
         // The entry counts even if the epoch is not marked as opened: this member may have served
         // without a quorum learning of it.
         let timeline = own.timeline?;
-        (self.local.start_failures.count > 0).then(|| PrimaryRun {
+        (self.local.faults.start.count > 0).then(|| PrimaryRun {
             timeline,
             fork: state.lineage.forks.get(&timeline).cloned(),
             flush: None,

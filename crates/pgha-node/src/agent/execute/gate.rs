@@ -49,7 +49,7 @@ impl Agent {
         };
         // The gate closes whenever PostgreSQL exits, so a gate that is still set holds sessions of
         // the current PostgreSQL.
-        let opened = match self.local.gate_open {
+        let opened = match self.local.epochs.gate_open {
             Some(_) => self.context.gate.reinstate(setting),
             None => self.context.gate.set(setting),
         };
@@ -60,9 +60,9 @@ impl Agent {
                     .holder
                     .open_epoch
                     .store(epoch.0, Ordering::Release);
-                self.local.gate_open = Some(epoch);
+                self.local.epochs.gate_open = Some(epoch);
                 self.in_flight.unconfirmed = self.unconfirmed();
-                self.local.gate_opened_at = Some(clock::now());
+                self.local.epochs.gate_opened_at = Some(clock::now());
                 // The downtime ends with the first answer after the opening.
                 self.probe_now();
                 self.context.node.wake.wake();
@@ -151,10 +151,10 @@ impl Agent {
     pub(super) fn close_gate(&mut self) {
         self.context.holder.open_epoch.store(0, Ordering::Release);
         self.context.gate.close();
-        if self.local.gate_open.take().is_some() {
+        if self.local.epochs.gate_open.take().is_some() {
             tracing::info!("no longer accepting writes");
         }
-        self.local.gate_opened_at = None;
+        self.local.epochs.gate_opened_at = None;
     }
 
     pub(super) fn disconnect_idle(&mut self) {
@@ -194,7 +194,7 @@ impl Agent {
             .cutover_in_progress()
             .map(|it| it.in_place);
         let events = self.events();
-        self.local.is_stop_delayed = true;
+        self.local.run.is_stop_delayed = true;
         tokio::spawn(async move {
             wait_for_drain(&gate, epoch).await;
             let logins = wait_for_logins(&gate, epoch, worker.as_ref());

@@ -142,11 +142,11 @@ impl Agent {
 
     pub(super) fn release(&mut self, epoch: Epoch, why: &str) {
         if self.in_flight.released >= epoch {
-            self.local.releasable = None;
+            self.local.epochs.releasable = None;
             return;
         }
         let Some((secret, report)) = self.secrets.release(epoch) else {
-            self.local.releasable = None;
+            self.local.epochs.releasable = None;
             return;
         };
         self.in_flight.released = epoch;

@@ -24,7 +24,7 @@ impl Agent {
         let Some(worker) = self.worker.clone() else {
             return;
         };
-        if self.local.job.is_some() || self.local.starting {
+        if self.local.job.is_some() || self.local.run.starting {
             return;
         }
         let quiet = matches!(kind, JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. });
@@ -45,15 +45,16 @@ impl Agent {
             state: self.state.borrow().state.clone(),
             applied: self.state.clone(),
             holder: Arc::clone(&self.context.holder),
-            prepared: self.local.prepared,
-            free_space: self.local.free_space,
+            prepared: self.local.planned.prepared,
+            free_space: self.local.host.free_space,
             settled: self
                 .local
+                .wal
                 .settled
                 .clone()
-                .filter(|_| self.local.unreplayed.is_none()),
+                .filter(|_| self.local.wal.unreplayed.is_none()),
             diverged: self.local.diverged_wal(&self.state.borrow().state),
-            copies: self.local.slot_copies.clone(),
+            copies: self.local.slots.copies.clone(),
             repository_clone: self.repository_clone.clone(),
             may_use_repository: match &kind {
                 JobKind::Clone { from, .. } => self.local.may_clone_from_repository(

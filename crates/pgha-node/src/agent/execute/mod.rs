@@ -55,7 +55,7 @@ impl Agent {
             Action::Abandon => self.abandon(),
             Action::StepDown(epoch, mode) => {
                 tracing::error!(%epoch, "commits are blocked and another member can take over: stepping down");
-                self.local.stepped_down = Some((*epoch, *mode));
+                self.local.epochs.stepped_down = Some((*epoch, *mode));
             }
             Action::UnblockReplay => self.prober.iter().for_each(|it| it.unblock_replay()),
             Action::KeepSlots(names) => self.reconcile_slots(names),
@@ -86,7 +86,7 @@ impl Agent {
             }
             Action::ExpectTimeline(timeline, fork) => self.local.expect_timeline(*timeline, fork),
             Action::RequestFetch(fetch) => self.local.request_fetch(fetch.clone(), clock::now()),
-            Action::PausePools(index) => self.local.pausing = Some((*index, clock::now())),
+            Action::PausePools(index) => self.local.planned.pausing = Some((*index, clock::now())),
             Action::Release { epoch, why } => self.release(*epoch, why),
             Action::Propose(command) => self.propose(command),
             Action::TransferLeadership(name) => self.transfer_leadership(name),

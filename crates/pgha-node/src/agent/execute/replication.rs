@@ -87,7 +87,7 @@ impl Agent {
         let Some(worker) = self.worker.clone() else {
             return;
         };
-        if self.local.upstream.as_ref() == Some(upstream) || self.local.job.is_some() {
+        if self.local.run.upstream.as_ref() == Some(upstream) || self.local.job.is_some() {
             return;
         }
         tracing::info!(node = %upstream.node, epoch = %upstream.epoch, slot = upstream.slot, "following upstream");
@@ -177,7 +177,7 @@ impl Agent {
         self.spawn_replication_task(ReplicationTask::SlotCopies, |agent, worker| {
             let (upstream, copies, load) = (upstream.clone(), copies.to_vec(), load.to_vec());
             let state = agent.state.borrow().state.clone();
-            let safe = agent.local.slot_copies.safe.clone();
+            let safe = agent.local.slots.copies.safe.clone();
             async move {
                 tokio::time::sleep(SLOT_COMPARE_INTERVAL).await;
                 let found = worker.compare_slot_copies(&state, &upstream, &copies, &load, &safe);
@@ -248,10 +248,10 @@ impl Agent {
         // After an error, safe copies remain safe, because the primary retains what they need.
         if let Ok(found) = outcome {
             // A comparison with a former primary does not count.
-            let before = self.local.slot_copies.safe.clone();
+            let before = self.local.slots.copies.safe.clone();
             self.local
                 .record_slot_comparison(upstream, found, clock::now());
-            for name in self.local.slot_copies.safe.difference(&before) {
+            for name in self.local.slots.copies.safe.difference(&before) {
                 tracing::info!("logical slot {name} is ready for failover to this member");
             }
         }
@@ -266,7 +266,8 @@ impl Agent {
         let is_primary = matches!(self.local.tree, Tree::Primary { .. });
         let synchronous = view.state.synchronous.as_ref().filter(|_| is_primary);
         let interval = synchronous.map(|synchronous| {
-            let awaits = self.local.gate_open.is_none() || synchronous.in_force.is_changing();
+            let awaits =
+                self.local.epochs.gate_open.is_none() || synchronous.in_force.is_changing();
             if awaits {
                 URGENT_PROBE_INTERVAL
             } else {
@@ -278,7 +279,7 @@ impl Agent {
             .handover
             .as_ref()
             .map(|_| HANDOVER_PROBE_INTERVAL);
-        prober.watch_locks(handover.is_some() && self.local.has_proxy_sessions);
+        prober.watch_locks(handover.is_some() && self.local.planned.has_proxy_sessions);
         prober.set_probe_interval(interval.into_iter().chain(handover).min());
         prober.watch_shutdown(self.local.awaits_shutdown_progress());
     }

@@ -36,7 +36,7 @@ impl Agent {
         if let Some(upstream) = upstream {
             self.local.set_upstream(upstream.clone(), since);
         }
-        let epoch = self.local.adopted;
+        let epoch = self.local.epochs.adopted;
         // A standby gets its list of synchronous standbys only once it is promoted.
         let waits = self.state.borrow().state.sync_set().confirmations() > 0;
         self.local.synchronous.record_start(SyncSet::empty(), waits);
@@ -87,7 +87,7 @@ impl Agent {
 
     /// Returns the worker, or `None` while PostgreSQL must not be started.
     fn worker_to_start(&self) -> Option<Worker> {
-        let is_busy = self.local.starting
+        let is_busy = self.local.run.starting
             || self.in_flight.killing_guard
             || self.local.data_replacement_job().is_some();
         let may_start = !is_busy && matches!(self.local.tree, Tree::Empty);
@@ -155,7 +155,7 @@ impl Agent {
     }
 
     pub(super) fn assume(&mut self, epoch: Epoch) {
-        if self.in_flight.assuming == Some(epoch) || self.local.starting {
+        if self.in_flight.assuming == Some(epoch) || self.local.run.starting {
             return;
         }
         let Some(guard) = self.guard.clone() else {
@@ -190,14 +190,14 @@ impl Agent {
         {
             self.cancel_job();
         }
-        let epoch = self.local.adopted;
+        let epoch = self.local.epochs.adopted;
         let signal = |signal| GuardCommand::Signal { epoch, signal };
         let stop = match mode {
             StopMode::Fast => signal(PostmasterSignal::Fast),
             StopMode::Immediate => signal(PostmasterSignal::Immediate),
             StopMode::Kill => GuardCommand::Empty { epoch },
         };
-        match self.local.gate_open {
+        match self.local.epochs.gate_open {
             Some(open) if mode == StopMode::Fast => self.stop_when_drained(open, guard, stop),
             Some(_) | None => send_command(&guard, &stop),
         }
@@ -207,7 +207,7 @@ impl Agent {
     /// expired. A running tree keeps its deadline, as it may be reinstated until then.
     fn refuse_late_start(&self, guard: &GuardHandle) {
         if let Tree::Primary { epoch, .. } = self.local.tree
-            && self.local.starting
+            && self.local.run.starting
             && !self.local.lease.holds(epoch)
         {
             guard

@@ -28,15 +28,15 @@ async fn only_a_refused_start_is_a_failed_start() {
     for command in ["ack", "assume", "empty", "route", "signal"] {
         rig.refuse_command(command);
         let local = &rig.agent.local;
-        assert!(local.starting, "{command}");
+        assert!(local.run.starting, "{command}");
         assert!(matches!(local.tree, Tree::Primary { .. }), "{command}");
-        assert_eq!(local.start_failures.count, 0, "{command}");
+        assert_eq!(local.faults.start.count, 0, "{command}");
     }
     rig.refuse_command("start");
     let local = &rig.agent.local;
-    assert!(!local.starting);
+    assert!(!local.run.starting);
     assert_eq!(local.tree, Tree::Empty);
-    assert_eq!(local.start_failures.count, 1);
+    assert_eq!(local.faults.start.count, 1);
 }
 
 /// The guard refuses a route that overtakes the start, and would release to outdated members.
@@ -62,7 +62,7 @@ async fn refusal_does_not_mark_a_running_tree_as_empty() {
     rig.refuse_command("start");
     let local = &rig.agent.local;
     assert!(matches!(local.tree, Tree::Primary { .. }));
-    assert_eq!(local.start_failures.count, 0);
+    assert_eq!(local.faults.start.count, 0);
 }
 
 /// Forgetting the guard after the first failure would leave a tree that is never proven empty.
@@ -120,7 +120,7 @@ async fn a_guard_that_does_not_kill_is_killed() {
     );
 
     let long_ago = clock::now() - Duration::from_secs(6);
-    rig.agent.local.stopping = Some((StopMode::Kill, long_ago));
+    rig.agent.local.run.stopping = Some((StopMode::Kill, long_ago));
     rig.agent.in_flight.stuck = true;
     rig.agent.check_guard();
     assert!(!rig.agent.in_flight.killing_guard, "it does what it can");
@@ -237,7 +237,10 @@ impl Rig {
     /// The hung flag as seen by decisions and by the lease.
     fn hung_flags(&self) -> [bool; 2] {
         let shared = &self.agent.context.holder;
-        [self.agent.local.hung, shared.hung.load(Ordering::Acquire)]
+        [
+            self.agent.local.run.hung,
+            shared.hung.load(Ordering::Acquire),
+        ]
     }
 }
 
@@ -342,7 +345,7 @@ async fn reload_is_delayed_on_opening_and_immediate_on_closing() {
     );
 
     let began = Instant::now();
-    rig.agent.local.gate_open = Some(EPOCH);
+    rig.agent.local.epochs.gate_open = Some(EPOCH);
     rig.agent.apply_settings(&view);
     assert_eq!(rig.agent.handled.parameters, 1);
     assert!(matches!(rig.next_event().await, Event::ApplyParameters));

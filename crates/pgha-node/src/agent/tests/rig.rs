@@ -106,7 +106,7 @@ impl Rig {
 
     /// The mode of the stop that the agent considers requested.
     pub(super) fn stopping(&self) -> Option<StopMode> {
-        self.agent.local.stopping.map(|(mode, _)| mode)
+        self.agent.local.run.stopping.map(|(mode, _)| mode)
     }
 
     /// Marks a standby as running.
