@@ -57,6 +57,12 @@ impl<'a> Input<'a> {
             .filter_map(|name| self.fresh(name))
     }
 
+    /// Whether `record` names this process. If it names an earlier process of this member, that
+    /// epoch has no primary any more.
+    pub(super) fn is_mine(&self, record: &PrimaryRecord) -> bool {
+        record.node == self.me.name && record.nonce == self.me.nonce
+    }
+
     /// Whether the voters for which `counts` holds are a quorum.
     pub(super) fn is_quorum(&self, counts: impl Fn(&MemberName) -> bool) -> bool {
         self.raft

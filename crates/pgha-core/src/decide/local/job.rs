@@ -297,7 +297,7 @@ impl Local {
         match done {
             JobDone::Initialized => self.wal.settled = None,
             JobDone::Counted(ranges, commits) => {
-                self.wal.diverged_commits = Some((ranges, commits))
+                self.wal.diverged_commits = Some((ranges, commits));
             }
             JobDone::Settled {
                 mut position,

@@ -2,9 +2,11 @@
 
 mod abandoned_record;
 mod commit_wait;
+mod history_file;
 mod job;
 mod lease;
 mod observed;
+mod planned;
 mod preparation;
 mod probe;
 mod receiver;
@@ -15,6 +17,7 @@ mod subjects;
 mod synchronized;
 #[cfg(test)]
 mod tests;
+mod verified_stream;
 
 use crate::health::Health;
 

@@ -7,6 +7,7 @@ use super::{
     Data, Failures, LastRun, Local, ObservedSource, Probe, Receivers, Releasable, Run, StopMode,
     Synchronized, Tree, Upstream,
 };
+use crate::decide::timers::STARTUP_TIMEOUT;
 use crate::free_space::FreeSpace;
 use crate::operation::{Maintenance, RequestState, SlotMade};
 use crate::report::Fetch;
@@ -15,10 +16,6 @@ use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 /// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was
 /// no promotion.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// A standby that exits on its own sooner than this counts as a failed start.
-const UPTIME_MIN: Duration = Duration::from_secs(30);
-/// How long a requested re-clone waits for PostgreSQL to start and be inspected.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// New WAL is dated at most this long after the previous probe, because a frozen sidecar notices
 /// it late.
 const WAL_DELAY: Duration = Duration::from_millis(200);
@@ -109,7 +106,7 @@ impl Local {
     /// a standby that accepts no sessions would be started and stopped forever.
     pub(in crate::decide) fn has_had_time_to_answer(&self, now: Mono) -> bool {
         match self.tree {
-            Tree::Standby { since, .. } => now >= since + INSPECTION_TIMEOUT,
+            Tree::Standby { since, .. } => now >= since + STARTUP_TIMEOUT,
             Tree::Unknown | Tree::Empty | Tree::Primary { .. } => self.last_run.had_time_to_answer,
         }
     }
@@ -224,7 +221,7 @@ impl Local {
             Tree::Primary { since, .. } => (*since, false),
             Tree::Unknown | Tree::Empty => return false,
         };
-        let ended_soon = is_standby && now.since(since) < UPTIME_MIN;
+        let ended_soon = is_standby && now.since(since) < STARTUP_TIMEOUT;
         self.run.stopping.is_none() && (self.run.probe.is_none() || ended_soon)
     }
 

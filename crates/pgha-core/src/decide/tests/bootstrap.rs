@@ -4,7 +4,8 @@ use super::fixtures::{IDENTIFIER, begun_jobs, cluster, create, name, report_of};
 use super::scene::Scene;
 use crate::command::{Adopted, Command};
 use crate::decide::*;
-use crate::{ClusterState, Epoch, Level, StartKind, SystemIdentifier, TimelineId};
+use crate::report::MemberState;
+use crate::{ClusterState, Epoch, Level, Mono, StartKind, SystemIdentifier, TimelineId};
 
 /// n1 leads the Raft group, and n2 has the data.
 fn scene() -> Scene {

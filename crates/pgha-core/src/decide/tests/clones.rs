@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::fixtures::{begun_jobs, name, report_of, serving_primary};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
+use crate::decide::timers::ELECTION_TIMEOUT;
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState};
-use crate::{Lsn, Reason};
+use crate::{Lsn, Reason, TimelineId};
 
 /// n2 is the primary, and these members want to clone.
 fn primary(waiting: &[u64]) -> Scene {
@@ -160,7 +161,7 @@ fn a_clone_from_the_repository_yields_only_to_a_stuck_election() {
         scene.revoke(super::fixtures::expired());
         scene.since.phase = NOW;
         assert!(!cancels(&scene));
-        scene.since.phase = NOW - STUCK_ELECTION;
+        scene.since.phase = NOW - ELECTION_TIMEOUT;
         assert_eq!(cancels(&scene), from_repository);
     }
 }

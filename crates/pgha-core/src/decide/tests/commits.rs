@@ -11,7 +11,7 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::{Links, MemberReport, Offer, OfferKind};
 use crate::settings::SyncMode;
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Lsn, TimelineId};
 
 const END: u64 = 0x2000;
 

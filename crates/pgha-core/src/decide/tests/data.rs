@@ -4,7 +4,8 @@ use super::fixtures::{at, begun_jobs, cluster, expired, held, name, primary, ser
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::lease::Hold;
-use crate::{Epoch, Nonce, StartKind, SystemIdentifier};
+use crate::report::MemberState;
+use crate::{Epoch, Nonce, Reason, StartKind, SystemIdentifier};
 
 #[test]
 fn foreign_data_is_started_in_no_phase() {

@@ -6,7 +6,7 @@ use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::operation::{Change, SlotMade};
 use crate::report::{MemberReport, SlotReport};
-use crate::{Command, Epoch, Level, Lsn};
+use crate::{Command, Epoch, Level, Lsn, TimelineId};
 
 pub(super) fn user_slot(name: &str, restart: u64) -> UserSlot {
     UserSlot {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::fixtures::{name, report_of};
 use super::scene::{NOW, Scene};
-use crate::Epoch;
 use crate::command::Command;
 use crate::decide::*;
 use crate::downtime::{Basis, LastWritable, SendTime};
 use crate::sync::{Method, SyncSet};
+use crate::{Epoch, Mono};
 
 #[test]
 fn the_downtime_begins_with_the_last_commit_of_a_drain() {

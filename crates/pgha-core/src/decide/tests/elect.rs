@@ -5,7 +5,7 @@ use super::scene::{NOW, Scene};
 use crate::command::{Command, Recover};
 use crate::decide::*;
 use crate::journal::{Cause, LostRange};
-use crate::{Epoch, Lsn, Reason, StartKind};
+use crate::{Epoch, Lsn, Reason, StartKind, TimelineId};
 use std::time::Duration;
 
 #[test]

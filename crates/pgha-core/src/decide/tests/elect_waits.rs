@@ -6,7 +6,7 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::MemberReport;
 use crate::settings::OnPrimaryCrash;
-use crate::{Epoch, Lsn, Nonce, Reason, StartKind};
+use crate::{Epoch, Lsn, MemberKind, Nonce, Reason, StartKind};
 use std::time::Duration;
 
 #[test]

@@ -6,10 +6,10 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::lease::{Hold, LeaseTiming};
 use crate::lineage::Position;
-use crate::report::MemberReport;
+use crate::report::{MemberReport, MemberState};
 use crate::{
-    Addresses, ClusterId, Epoch, Generation, Lsn, Member, MemberName, Nonce, RaftId, Secret,
-    Settings, StartKind, StoreId, SystemIdentifier,
+    Addresses, ClusterId, Epoch, Generation, Lsn, Member, MemberKind, MemberName, Nonce, RaftId,
+    Secret, Settings, StartKind, StoreId, SystemIdentifier, TimelineId,
 };
 
 pub(super) fn cluster() -> DataCluster {

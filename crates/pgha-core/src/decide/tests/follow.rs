@@ -9,8 +9,8 @@ use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;
-use crate::report::SlotReport;
-use crate::{Epoch, Lsn, Mono, Nonce};
+use crate::report::{MemberState, Role, SlotReport};
+use crate::{Epoch, Lsn, Mono, Nonce, Reason, TimelineId};
 
 /// n3 serves on timeline 2, has checkpointed there, and is reachable.
 fn n3_serves(scene: &mut Scene) {

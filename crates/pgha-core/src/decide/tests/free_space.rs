@@ -8,7 +8,7 @@ use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::free_space::FreeSpace;
 use crate::report::{MemberReport, MemberState};
-use crate::{Epoch, Lsn, StartKind};
+use crate::{Epoch, Lsn, StartKind, TimelineId};
 
 /// The primary n2 has crashed at 0x1000. n2 and n3 have answered with this free space, and n3 with
 /// WAL up to `end`.

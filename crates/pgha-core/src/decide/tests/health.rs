@@ -9,9 +9,9 @@ use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
 use crate::health::{DiskIo, DiskState, HealthReport};
 use crate::journal::Cause;
-use crate::report::MemberReport;
+use crate::report::{MemberReport, MemberState, Role};
 use crate::sync::{Method, SyncSet};
-use crate::{Epoch, Lsn, StartKind};
+use crate::{Epoch, Lsn, Mono, Reason, StartKind, TimelineId};
 
 fn ago(seconds: u64) -> Mono {
     NOW - Duration::from_secs(seconds)

@@ -11,7 +11,7 @@ use crate::journal::Cause;
 use crate::operation::Change;
 use crate::report::{MemberReport, MemberState, ReadStatus};
 use crate::settings::SyncMode;
-use crate::{Command, Epoch, Lsn, MemberName, Phase, StartKind};
+use crate::{Command, Epoch, Lsn, MemberName, Phase, StartKind, TimelineId};
 
 const CORRUPTION: Corruption = Corruption(7);
 

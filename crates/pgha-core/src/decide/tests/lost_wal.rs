@@ -6,7 +6,7 @@ use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Lsn, TimelineId};
 
 #[test]
 fn lost_wal_is_reported_and_kept_until_it_is_journaled() {

@@ -16,7 +16,7 @@ use crate::report::{ReadStatus, ReleaseNote};
 use crate::settings::SyncMode;
 use crate::state::Synchronous;
 use crate::sync::{InForce, Method, SyncSet};
-use crate::{Epoch, Lsn, StartKind, SystemIdentifier};
+use crate::{Epoch, Lsn, Reason, StartKind, SystemIdentifier, TimelineId};
 
 const NEW: SystemIdentifier = SystemIdentifier(88);
 /// Where the primary stops.

@@ -11,7 +11,7 @@ use crate::operation::{
     Change, Maintenance, Outcome, OutcomeKind, Record, RefusalCode, RequestId, RequestState,
     Transition, Update,
 };
-use crate::report::{MemberReport, OperationEvidence, Processes, ReleaseNote};
+use crate::report::{MemberReport, MemberState, OperationEvidence, Processes, ReleaseNote, Role};
 use crate::steps::{Requested, RollingRestart, task};
 use crate::{Command, Epoch, Nonce, Refusal, StartKind};
 

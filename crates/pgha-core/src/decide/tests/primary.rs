@@ -4,8 +4,8 @@ use super::fixtures::{at, cluster, expired, held, name, primary};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::lease::Hold;
-use crate::report::SlotReport;
-use crate::{Epoch, MemberName, Nonce, StartKind};
+use crate::report::{MemberState, SlotReport};
+use crate::{Epoch, MemberName, Mono, Nonce, StartKind, TimelineId};
 
 /// n2 is primary and serves, with these slots.
 pub(super) fn serving_with(slots: Vec<SlotReport>) -> Scene {

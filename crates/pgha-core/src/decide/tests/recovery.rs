@@ -9,7 +9,7 @@ use crate::journal::Restore;
 use crate::lineage::WalRange;
 use crate::operation::{Change, Maintenance, OutcomeKind, RequestId};
 use crate::settings::OnDivergence;
-use crate::{Command, Lsn, StartKind};
+use crate::{Command, Lsn, Reason, StartKind, TimelineId};
 
 #[test]
 fn diverged_data_waits_unless_it_has_no_commits() {

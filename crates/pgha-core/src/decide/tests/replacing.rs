@@ -6,8 +6,8 @@ use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::LostRange;
 use crate::operation::{Maintenance, RequestId};
-use crate::report::SlotReport;
-use crate::{Epoch, Lsn, Nonce, Reason, StartKind};
+use crate::report::{MemberState, SlotReport};
+use crate::{Epoch, Lsn, Mono, Nonce, Reason, StartKind, TimelineId};
 
 /// n3 serves on timeline 2, has checkpointed there, and is reachable.
 fn behind_n3() -> Scene {

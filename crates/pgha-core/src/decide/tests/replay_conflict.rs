@@ -4,7 +4,7 @@ use super::fixtures::{at, report_of};
 use super::scene::Scene;
 use super::synchronous::synchronous;
 use crate::decide::*;
-use crate::report::MemberReport;
+use crate::report::{MemberReport, Role};
 use crate::settings::SyncMode;
 
 /// n1 does not stream from the primary n2, because a query blocks its replay.

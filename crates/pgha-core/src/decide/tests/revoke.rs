@@ -10,9 +10,9 @@ use crate::command::Revoke;
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::lease::Quorums;
-use crate::report::{MemberReport, MemberState};
+use crate::report::{MemberReport, MemberState, Role};
 use crate::settings::OnPrimaryCrash;
-use crate::{Command, Epoch, Lsn, Nonce, RaftId, StartKind};
+use crate::{Command, Epoch, Lsn, Mono, Nonce, RaftId, StartKind, TimelineId};
 
 /// n2 has been restarting in place for `minutes` with WAL up to 0/5000. n3 is at `replica_end`.
 fn restarting(minutes: u64, replica_end: u64) -> Scene {

@@ -12,7 +12,9 @@ use crate::lease::Quorums;
 use crate::lineage::Position;
 use crate::report::{MemberReport, WalPosition};
 use crate::state::Phase;
-use crate::{ClusterState, Epoch, ForkId, Level, Lsn, MemberName, Nonce, RaftId, StartKind};
+use crate::{
+    ClusterState, Epoch, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonce, RaftId, StartKind,
+};
 
 pub(super) const NOW: Mono = Mono::from_millis(1_000_000);
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::fixtures::{name, report_of};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use crate::Lsn;
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState};
+use crate::{Lsn, TimelineId};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

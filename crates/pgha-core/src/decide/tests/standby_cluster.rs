@@ -7,8 +7,9 @@ use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::operation::{Change, Operation};
+use crate::report::MemberState;
 use crate::{
-    ForkId, Level, Lsn, Phase, Reason, Source, SourceHistory, SourceStatus, StartKind,
+    ForkId, Level, Lsn, Mono, Phase, Reason, Source, SourceHistory, SourceStatus, StartKind,
     SystemIdentifier, TimelineId,
 };
 

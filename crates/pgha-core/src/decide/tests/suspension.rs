@@ -10,7 +10,7 @@ use crate::journal::Cause;
 use crate::lease::{Gap, Hold, LeaseTiming};
 use crate::report::MemberReport;
 use crate::sync::SyncSet;
-use crate::{Command, Epoch, Lsn, Nonce, StartKind};
+use crate::{Command, Epoch, Lsn, Mono, Nonce, Reason, StartKind, TimelineId};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

@@ -5,10 +5,10 @@ use super::scene::{NOW, Scene};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::report::{MemberReport, Standbys};
+use crate::report::{MemberReport, MemberState, Standbys};
 use crate::settings::{DeclaredSlot, SyncMode, SyncSite};
 use crate::sync::{Method, SyncSet};
-use crate::{Epoch, Level, Lsn, MemberName, StartKind};
+use crate::{Epoch, Level, Lsn, MemberName, StartKind, TimelineId};
 use std::time::Duration;
 
 pub(super) fn set(names: &[u64], count: usize) -> SyncSet<MemberName> {

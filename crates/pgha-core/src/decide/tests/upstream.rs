@@ -6,7 +6,7 @@ use super::fixtures::{at, followed, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
-use crate::{Epoch, Lsn, MemberName, Reason};
+use crate::{Epoch, Lsn, MemberName, Reason, TimelineId};
 
 fn slot(of: u64, restart: u64) -> SlotReport {
     SlotReport {

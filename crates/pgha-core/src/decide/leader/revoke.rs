@@ -1,0 +1,115 @@
+//! Failure detection: whether the primary's epoch must be revoked.
+
+use super::reports::Reports;
+use super::silence;
+use crate::decide::input::step;
+use crate::decide::member::health;
+use crate::decide::{Decision, Input};
+use crate::journal::{Cause, TimedStep};
+use crate::report::{MemberReport, Role};
+use crate::settings::OnPrimaryCrash;
+use crate::state::PrimaryRecord;
+use crate::{Lsn, Mono, Reason, StartKind};
+
+/// Whether the epoch has to end, and why.
+pub(super) fn revoke_cause(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> Option<(Cause, Vec<TimedStep>)> {
+    let requested = input.state.handover.is_some();
+    let is_started = input.state.operations.is_starting(&record.node)
+        && reports.released(record.epoch).is_some();
+    if input.state.paused && !requested && !is_started {
+        // While paused, only the same member may continue, under a new sidecar.
+        let restarted = has_restarted(reports, record);
+        if !restarted && reports.released(record.epoch).is_some() {
+            let text = format!(
+                "PostgreSQL on {0} stopped while the cluster is paused: run `pgha-ctl start \
+                 {0}` to restart it, or `pgha-ctl resume` to allow a failover",
+                record.node
+            );
+            decision.why.cluster = Some((Reason::Paused, text));
+        }
+        return restarted.then(|| (Cause::HolderRestarted, vec![step("seen", 0)]));
+    }
+    if let Some(note) = reports.released(record.epoch) {
+        // It is a switchover only after a clean stop. If PostgreSQL dies on the way, it is a
+        // failover.
+        let planned = requested && note.shutdown_lsn.is_some();
+        let cause = if planned && input.state.source.is_some() {
+            Cause::ClusterDemoted
+        } else if planned {
+            Cause::Switchover
+        } else {
+            Cause::Released {
+                why: note.why.clone(),
+            }
+        };
+        return Some((cause, note.steps.clone()));
+    }
+    if has_restarted(reports, record) {
+        return Some((Cause::HolderRestarted, vec![step("seen", 0)]));
+    }
+    if let Some(expired) = silence::expired(input, reports, record, decision) {
+        return Some(expired);
+    }
+    let has_deadline = match record.kind {
+        _ if record.opened => false,
+        StartKind::Promotion => true,
+        StartKind::Restart => has_promotable_replica(input, reports, record),
+        StartKind::Initial | StartKind::Reinstatement => false,
+    };
+    let timeout = has_deadline.then(|| health::stall_timeout(record))?;
+    let since = input.since.phase.max(last_progress(input, reports, record));
+    let overdue = input.local.health.wait_start(since) + timeout;
+    decision.wake(input.now, overdue);
+    let why = format!(
+        "{} did not start accepting writes and made no progress for {timeout:?}",
+        record.node
+    );
+    let cause = Cause::PromotionFailed { why };
+    (input.now >= overdue).then(|| (cause, vec![step("seen", 0)]))
+}
+
+/// When the new primary last reported that its recovery advances, unless it has reported otherwise
+/// since. It keeps the time of its last progress itself, so a new Raft leader needs no memory.
+fn last_progress(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> Mono {
+    let last = match input.peers.get(&record.node) {
+        Some(peer) => Some((&peer.report, peer.at)),
+        None => reports.fresh(&record.node).map(|own| (own, input.now)),
+    };
+    let advancing = last.filter(|(report, _)| report.health.advances);
+    advancing.map_or(Mono::ZERO, |(_, at)| at)
+}
+
+/// Whether the primary's sidecar runs as another process by now.
+fn has_restarted(reports: &Reports<'_>, record: &PrimaryRecord) -> bool {
+    let report = reports.fresh(&record.node);
+    report.is_some_and(|report| report.nonce != record.nonce)
+}
+
+/// Whether a replica could be promoted instead. If not, revoking the epoch would only restart crash
+/// recovery, over and over.
+fn has_promotable_replica(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+) -> bool {
+    let settings = &input.state.settings;
+    let known_end = record.lsn.max(record.known_end);
+    let near = |end: Lsn| end.bytes_behind(known_end) <= settings.max_lag_on_failover;
+    let fit = |report: &MemberReport| {
+        report.role == Role::Replica
+            && report.promotion_blocker().is_none()
+            && report.timeline == Some(record.timeline)
+            && report.received.is_some_and(near)
+    };
+    settings.on_primary_crash != OnPrimaryCrash::Restart
+        && input
+            .state
+            .data_members()
+            .filter(|(name, member)| **name != record.node && member.no_failover_reason().is_none())
+            .any(|(name, _)| reports.fresh(name).is_some_and(fit))
+}
