@@ -20,7 +20,7 @@ pub enum Cause {
     /// The holder proved that no process of its epoch is left.
     Released {
         /// What made it stop.
-        why: String,
+        why: ReleaseCause,
     },
     /// A quorum of voters received no renewal.
     Expired {
@@ -69,6 +69,43 @@ pub enum Cause {
     Restore(Box<Restore>),
 }
 
+/// Why a primary released its lease. It is stored and sent as its sentence, which never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ReleaseCause {
+    /// It stepped down because its commits were blocked.
+    BlockedCommits,
+    /// It stepped down because new clients could not log in.
+    FailingLogins,
+    /// A cause on which no decision depends.
+    Other(String),
+}
+
+impl ReleaseCause {
+    /// The sentence, or the guard's code.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::BlockedCommits => "commits were blocked, and another member could take over",
+            Self::FailingLogins => "new clients could not log in",
+            Self::Other(text) => text,
+        }
+    }
+}
+
+impl From<String> for ReleaseCause {
+    fn from(text: String) -> Self {
+        let mut known = [Self::BlockedCommits, Self::FailingLogins].into_iter();
+        let cause = known.find(|cause| cause.as_str() == text);
+        cause.unwrap_or(Self::Other(text))
+    }
+}
+
+impl From<ReleaseCause> for String {
+    fn from(cause: ReleaseCause) -> Self {
+        cause.as_str().to_owned()
+    }
+}
+
 /// Restored data that is to replace the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
@@ -97,13 +134,14 @@ impl Restore {
 }
 
 impl Cause {
-    /// Why a primary released its lease to let another member commit. Later elections find such epochs
-    /// by this text.
-    pub const COMMITS_BLOCKED: &str = "commits were blocked, and another member could take over";
-
     /// Whether the primary stepped down because its commits were blocked.
-    pub fn is_step_down(&self) -> bool {
-        matches!(self, Self::Released { why } if why == Self::COMMITS_BLOCKED)
+    pub const fn is_blocked_commits(&self) -> bool {
+        matches!(
+            self,
+            Self::Released {
+                why: ReleaseCause::BlockedCommits
+            }
+        )
     }
 
     /// The machine-readable code.
@@ -165,7 +203,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Formation => f.write_str("the cluster was formed"),
-            Self::Released { why } => write!(f, "the primary released its lease: {why}"),
+            Self::Released { why } => write!(f, "the primary released its lease: {}", why.as_str()),
             Self::Expired { why: Some(why), .. } => {
                 write!(f, "the primary stopped renewing its lease: {why}")
             }
@@ -424,5 +462,32 @@ impl JournalEntry {
     /// to know which members may have served.
     pub fn is_repeated_by(&self, next: &Self) -> bool {
         self.is_failed_restart() && next.is_failed_restart() && self.primary == next.primary
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_causes_are_stored_as_the_released_sentences() {
+        for (text, why) in [
+            (
+                "commits were blocked, and another member could take over",
+                ReleaseCause::BlockedCommits,
+            ),
+            ("new clients could not log in", ReleaseCause::FailingLogins),
+            ("ordered", ReleaseCause::Other("ordered".to_owned())),
+        ] {
+            let (stored, cause) = (
+                serde_json::json!({"released": {"why": text}}),
+                Cause::Released { why },
+            );
+            assert_eq!(serde_json::to_value(&cause).expect("written"), stored);
+            assert_eq!(
+                serde_json::from_value::<Cause>(stored).expect("read"),
+                cause
+            );
+        }
     }
 }

@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn only_lost_commits_are_notified() {
         let cause = Cause::Released {
-            why: "postmaster_exited".to_owned(),
+            why: "postmaster_exited".to_owned().into(),
         };
         let mut entry = JournalEntry {
             primary: Some("n2".into()),

@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn a_crash_reads_the_same_whether_the_guard_or_the_sidecar_released_the_lease() {
         for why in ["postmaster_exited", "PostgreSQL exited unexpectedly"] {
-            let why = why.to_owned();
+            let why = why.to_owned().into();
             let journal = journal(&[(Cause::Released { why }, "db2", true)]);
             assert_eq!(cause(&journal[1]), "PostgreSQL exited on db1");
         }

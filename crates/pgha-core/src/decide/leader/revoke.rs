@@ -44,7 +44,7 @@ pub(super) fn revoke_cause(
             Cause::Switchover
         } else {
             Cause::Released {
-                why: note.why.clone(),
+                why: note.why.clone().into(),
             }
         };
         return Some((cause, note.steps.clone()));

@@ -109,7 +109,7 @@ fn may_step_down(input: &Input<'_>) -> bool {
         .journal
         .iter()
         .rev()
-        .take_while(|it| it.cause.is_step_down());
+        .take_while(|it| it.cause.is_blocked_commits());
     let own = in_a_row.filter(|it| it.previous_primary.as_ref() == Some(&input.me.name));
     !state.paused
         && local.run.stopping.is_none()

@@ -8,7 +8,7 @@ use super::{commits, handover, offer};
 use crate::decide::timers::LATE_AFTER;
 use crate::decide::{Action, Decision, Input, Local, StopMode, Tree};
 use crate::health::{DiskState, HealthReport};
-use crate::journal::{Cause, JournalEntry};
+use crate::journal::{Cause, JournalEntry, ReleaseCause};
 use crate::report::{MemberReport, MemberState, OfferKind, Role};
 use crate::state::PrimaryRecord;
 use crate::text::human_bytes;
@@ -20,8 +20,6 @@ const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// restart loses nothing, so it gets more time than a promotion.
 const RESTART_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The cause in the journal. The backoff finds earlier epochs by this text.
-const NO_LOGINS: &str = "new clients could not log in";
 /// The time between two restarts of a replica for failing logins.
 const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
 
@@ -47,22 +45,27 @@ pub(super) fn step_down(
         }
         return false;
     }
-    let is_due = may
-        && local.health.login_problem().is_some()
-        && {
-            let ended_for_logins = |entry: &&JournalEntry| matches!(&entry.cause, Cause::Released { why } if why == NO_LOGINS);
-            let in_a_row = input
-                .state
-                .journal
-                .iter()
-                .rev()
-                .take_while(ended_for_logins);
-            let backoff = commits::step_down_backoff(in_a_row.count());
-            // A restart disconnects the sessions that still work, and does not repair a fault that
-            // other members share.
-            let is_shared = live_reports(input).any(|report| report.health.logins_fail);
-            input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
+    let is_due = may && local.health.login_problem().is_some() && {
+        let ended_for_logins = |entry: &&JournalEntry| {
+            matches!(
+                &entry.cause,
+                Cause::Released {
+                    why: ReleaseCause::FailingLogins
+                }
+            )
         };
+        let in_a_row = input
+            .state
+            .journal
+            .iter()
+            .rev()
+            .take_while(ended_for_logins);
+        let backoff = commits::step_down_backoff(in_a_row.count());
+        // A restart disconnects the sessions that still work, and does not repair a fault that
+        // other members share.
+        let is_shared = live_reports(input).any(|report| report.health.logins_fail);
+        input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
+    };
     if !is_due && !local.is_stopping_for_logins() {
         return false;
     }
@@ -226,12 +229,14 @@ impl Local {
 
     /// Why the primary is being stopped, if its health is the cause.
     pub fn health_cause(&self) -> Option<String> {
-        let logins = self.is_stopping_for_logins().then(|| NO_LOGINS.to_owned());
+        let logins = self
+            .is_stopping_for_logins()
+            .then(|| ReleaseCause::FailingLogins.into());
         let steps_down = self
             .epochs
             .stepped_down
             .filter(|(epoch, _)| self.epochs.served == Some(*epoch));
-        let commits = steps_down.map(|_| Cause::COMMITS_BLOCKED.to_owned());
+        let commits = steps_down.map(|_| ReleaseCause::BlockedCommits.into());
         self.run.abandoned.clone().or(logins).or(commits)
     }
 

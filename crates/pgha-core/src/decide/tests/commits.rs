@@ -8,7 +8,7 @@ use super::scene::{NOW, Scene};
 use super::synchronous::{apply_step, sender, set};
 use crate::command::SyncStep;
 use crate::decide::*;
-use crate::journal::Cause;
+use crate::journal::{Cause, ReleaseCause};
 use crate::report::{Links, MemberReport, Offer, OfferKind};
 use crate::settings::SyncMode;
 use crate::{Epoch, Lsn, TimelineId};
@@ -111,7 +111,7 @@ fn a_pause_a_delay_and_an_earlier_step_down_keep_the_primary() {
         |scene| (scene.state.settings.set("failover_delay_ms", "9000")).expect("valid"),
         |scene| {
             let entry = scene.state.journal.last_mut().expect("an entry");
-            let why = Cause::COMMITS_BLOCKED.to_owned();
+            let why = ReleaseCause::BlockedCommits;
             (entry.cause, entry.previous_primary) = (Cause::Released { why }, Some(name(2)));
             scene.since.phase = NOW - Duration::from_secs(29);
         },

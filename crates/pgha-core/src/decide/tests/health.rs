@@ -154,7 +154,9 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
     let why = stopped.health_cause().expect("a cause");
     for seconds in [30, 600, 3600, 3600] {
         let mut entry = scene.state.journal.last().expect("an entry").clone();
-        entry.cause = Cause::Released { why: why.clone() };
+        entry.cause = Cause::Released {
+            why: why.clone().into(),
+        };
         scene.state.journal.push(entry);
         scene.since.phase = ago(seconds.min(900) - 1);
         assert!(!stops(&scene));

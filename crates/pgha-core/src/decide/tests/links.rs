@@ -6,7 +6,7 @@ use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
 use super::synchronous::synchronous;
 use crate::decide::{Data, Tree};
-use crate::journal::Cause;
+use crate::journal::{Cause, ReleaseCause};
 use crate::report::{Links, MemberReport, OfferKind, Port, ReadStatus};
 use crate::settings::SyncMode;
 use crate::{Lsn, Reason, StartKind};
@@ -154,7 +154,7 @@ fn a_primary_that_lost_its_lease_is_not_reinstated_while_two_members_fail_to_rea
 fn slow_replicas_are_waited_for_after_a_step_down() {
     for has_ineligible_answer in [false, true] {
         let mut scene = cluster(SyncMode::Sync);
-        let why = Cause::COMMITS_BLOCKED.to_owned();
+        let why = ReleaseCause::BlockedCommits;
         scene.revoke(Cause::Released { why });
         scene.set_reported_flush(1, 0x1000);
         scene.receive_position(2, at(1, 0x1000, &[]), true);

@@ -134,7 +134,9 @@ fn sessions_end_with_a_release_or_another_primary() {
     promoted.promote_n3(false);
     assert_eq!(promoted.state.session_epoch(), Epoch(2));
     let mut released = Scene::new();
-    released.revoke(Cause::Released { why: String::new() });
+    released.revoke(Cause::Released {
+        why: String::new().into(),
+    });
     assert_eq!(released.state.session_epoch(), Epoch(2));
 }
 

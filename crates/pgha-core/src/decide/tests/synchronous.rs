@@ -4,7 +4,7 @@ use super::fixtures::{held, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
-use crate::journal::Cause;
+use crate::journal::{Cause, ReleaseCause};
 use crate::report::{MemberReport, MemberState, Standbys};
 use crate::settings::{DeclaredSlot, SyncMode, SyncSite};
 use crate::sync::{Method, SyncSet};
@@ -431,12 +431,15 @@ fn a_new_primary_does_not_wait_for_a_standby_that_is_down() {
 /// It has WAL that no standby confirmed, so it needs a rewind first.
 #[test]
 fn a_new_primary_does_not_wait_for_the_one_that_stepped_down() {
-    for (why, waits) in [("ordered", true), (Cause::COMMITS_BLOCKED, false)] {
+    for (why, waits) in [
+        ("ordered", true),
+        (ReleaseCause::BlockedCommits.as_str(), false),
+    ] {
         let mut scene = synchronous(SyncMode::Sync);
         let own = scene.state.members.get_mut(&name(1)).expect("a member");
         own.tags.no_sync = true;
         let why = why.to_owned();
-        scene.revoke(Cause::Released { why });
+        scene.revoke(Cause::Released { why: why.into() });
         let promotion = super::fixtures::primary(2, 3, StartKind::Promotion, 2, 1, 0x1000);
         scene.apply(promotion);
         scene.apply(super::fixtures::opened(2, 2, Some(0x1000)));

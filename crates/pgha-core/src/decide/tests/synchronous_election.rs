@@ -137,7 +137,9 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
         let mut scene = synchronous(SyncMode::Sync);
         scene.state.settings.sync_by_default = true;
         scene.state.journal[0].local_commits = local_commits.map(str::to_owned);
-        scene.revoke(Cause::Released { why: String::new() });
+        scene.revoke(Cause::Released {
+            why: String::new().into(),
+        });
         scene.run_detached_standby(at(1, 0x1000, &[]));
         scene.receive_position(2, at(1, 0x1500, &[]), true);
         let former = &mut scene.peers.get_mut(&name(2)).expect("received").report;

@@ -86,8 +86,8 @@ impl ClusterState {
         for pair in self.journal.windows(2).rev() {
             let (epoch, end) = (&pair[0], &pair[1].cause);
             let has_committed = epoch.opened && !epoch.awaits_writes;
-            let has_failed =
-                end.is_step_down() || (!has_committed && matches!(end, Cause::Expired { .. }));
+            let has_failed = end.is_blocked_commits()
+                || (!has_committed && matches!(end, Cause::Expired { .. }));
             if has_failed && epoch.primary.as_ref() == Some(name) {
                 return true;
             }

@@ -101,7 +101,7 @@ fn sync_violation(
     let previous = revoked
         .previous
         .as_ref()
-        .filter(|it| it.opened && revoked.cause.is_step_down());
+        .filter(|it| it.opened && revoked.cause.is_blocked_commits());
     let end = previous.and_then(|it| reports.released(it.epoch)?.shutdown_lsn);
     end.is_none_or(|end| shared_lsn(input, revoked, own) < end)
         .then_some(refusal)

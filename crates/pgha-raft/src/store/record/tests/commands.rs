@@ -45,7 +45,9 @@ fn commands(number: u64, text: &str, yes: bool) -> Vec<Command> {
 fn causes(number: u64, text: &str, yes: bool) -> [Cause; 10] {
     [
         Cause::Formation,
-        Cause::Released { why: text.into() },
+        Cause::Released {
+            why: text.to_owned().into(),
+        },
         Cause::Expired {
             why: None,
             reporters: vec![text.into(); 2],
