@@ -38,6 +38,7 @@ pub mod state;
 pub mod steps;
 pub mod sync;
 pub mod tags;
+pub mod takeover;
 pub mod text;
 mod time;
 

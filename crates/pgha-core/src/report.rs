@@ -291,6 +291,11 @@ impl MemberReport {
         self.health.disk == DiskState::Hung
     }
 
+    /// Whether its sidecar will take part in the next election.
+    pub const fn joins_elections(&self) -> bool {
+        !self.shutting_down && !self.health.store_stalls
+    }
+
     /// See [`Standbys::stall`].
     pub fn commit_stall(&self) -> Option<CommitStall> {
         self.standbys.as_ref()?.stall

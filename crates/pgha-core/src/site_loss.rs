@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::report::{MemberReport, MemberState};
 use crate::settings::{SyncMode, waits_for_replicas};
 use crate::steps::View;
-use crate::{ClusterState, MemberName, RaftId};
+use crate::takeover::Replicas;
+use crate::{ClusterState, Lsn, MemberName, RaftId};
 
 /// What happens if all members of a site fail at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,48 +62,35 @@ fn predict_around(
         })
     };
     let survives = |name: &MemberName| survivor(name).is_some();
-    let primary = match view.primary() {
-        Some(primary)
-            if state.site_of(primary) == Some(site)
-                || view.report(primary).is_some_and(|it| !is_linked(it)) =>
-        {
-            primary
-        }
-        Some(primary) if blocks_commits(state, primary, survives) => {
-            return SiteLoss::CommitsBlocked;
-        }
-        _ => return SiteLoss::Unaffected,
+    let Some(record) = state.primary() else {
+        return SiteLoss::Unaffected;
     };
-    let promotable = state
-        .data_members()
-        .filter(|(_, it)| it.no_failover_reason().is_none());
-    let candidates = promotable.filter_map(|(name, _)| survivor(name));
-    let candidates: Vec<_> = candidates
-        .filter(|it| it.promotion_blocker().is_none())
-        .collect();
-    let report = view.report(primary);
-    let is_automatic = match state.guaranteed_sets() {
-        Some(sets) => {
-            let reports = sets.names().into_iter().filter(|it| survives(it)).count();
-            sets.reports_needed()
-                .is_some_and(|needed| reports >= needed)
-        }
-        None => {
-            // Two reports are of different times, so a replica's own figure may be the lower one.
-            let behind = candidates
-                .iter()
-                .filter_map(|it| Some(it.received?.bytes_behind(report?.received?)));
-            let mut lags = behind.chain(candidates.iter().filter_map(|it| it.lag));
-            lags.any(|lag| lag <= state.settings.max_lag_on_failover)
-        }
+    let report = view.report(&record.node);
+    if state.site_of(&record.node) != Some(site) && report.is_none_or(is_linked) {
+        return match blocks_commits(state, &record.node, survives) {
+            true => SiteLoss::CommitsBlocked,
+            false => SiteLoss::Unaffected,
+        };
+    }
+    let survivors = || state.members.keys().filter_map(survivor);
+    // Two reports are of different times, so a replica's own figure may be the lower one.
+    let lag_max = state.settings.max_lag_on_failover;
+    let is_current = |report: &MemberReport| {
+        state.eligibility(report).may_be_promoted() && report.lag.is_some_and(|lag| lag <= lag_max)
     };
+    let end = match survivors().any(is_current) {
+        true => None,
+        false => Some(report.and_then(|it| it.received).unwrap_or(Lsn(u64::MAX))),
+    };
+    let replicas = Replicas::new(state, record, survivors(), end);
+    let candidates = Vec::from_iter(replicas.candidates());
     let commit = report.and_then(|it| it.standbys.as_ref()?.synchronous_commit.as_deref());
     let opted_out = report.and_then(|it| it.standbys.as_ref()?.opted_out.as_ref());
     if candidates.is_empty() {
         SiteLoss::NoCandidate
     } else if state.paused {
         SiteLoss::Paused
-    } else if !is_automatic {
+    } else if replicas.successors().next().is_none() {
         SiteLoss::ManualFailover
     } else if candidates
         .iter()

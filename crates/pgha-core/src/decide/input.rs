@@ -8,9 +8,10 @@ use super::local::{Local, Unreplayed};
 use crate::downtime::SendTime;
 use crate::journal::TimedStep;
 use crate::lineage::Position;
-use crate::report::{MemberReport, MemberState};
+use crate::report::{MemberReport, Offer};
 use crate::state::{Fitness, PrimaryRecord};
-use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonce};
+use crate::takeover::Replicas;
+use crate::{ClusterState, ForkId, Level, MemberKind, MemberName, Mono, Nonce};
 
 /// A member that has been silent for this long counts as dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -89,24 +90,22 @@ impl<'a> Input<'a> {
         self.local.grant.silent_at.map(|at| at + delay)
     }
 
-    /// Whether the member of `report` could take over from the primary of `record`, whose WAL ends
-    /// at `end`, and would be a good primary.
-    pub(super) fn is_successor(
-        &self,
-        report: &MemberReport,
-        record: &PrimaryRecord,
-        end: Option<Lsn>,
-    ) -> bool {
-        let member = self.state.members.get(&report.name);
-        let lag = report
-            .received
-            .zip(end)
-            .map(|(has, end)| has.bytes_behind(end));
-        member.is_some_and(|member| member.no_failover_reason().is_none())
-            && report.is_healthy()
-            && report.state == MemberState::Streaming
-            && report.timeline == Some(record.timeline)
-            && lag.is_some_and(|lag| lag <= self.state.settings.max_lag_on_failover)
+    /// The replicas that could replace this member as the primary of `record`.
+    pub(super) fn replicas(&self, record: &'a PrimaryRecord) -> Replicas<'a> {
+        let end = self.local.run.probe.as_ref().map(|probe| probe.received);
+        Replicas::new(self.state, record, self.fresh_reports(), end)
+    }
+
+    /// The offers to take over in the current epoch, also those that other members pass on.
+    pub(super) fn offers(&self) -> impl Iterator<Item = &'a Offer> {
+        let links = self.fresh_reports().map(|report| &report.links);
+        let offers = links.flat_map(|links| links.offer.iter().chain(&links.relayed));
+        offers.filter(|offer| offer.epoch == self.state.epoch)
+    }
+
+    /// The reports of the other members that are alive. See [`Self::live_report`].
+    pub(super) fn live_reports(&self) -> impl Iterator<Item = &'a MemberReport> {
+        self.peers.keys().filter_map(|name| self.live_report(name))
     }
 
     /// The position of the local data, once it is certain. Until replay finishes, the received WAL

@@ -8,6 +8,7 @@ use super::view::View;
 use crate::operation::{Attempt, Obstacle, RefusalCode};
 use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
+use crate::takeover::Eligibility;
 use crate::{Lsn, Member, MemberName};
 
 impl View<'_> {
@@ -35,19 +36,22 @@ impl View<'_> {
         reported_lsn: Option<Lsn>,
     ) -> Result<(), Obstacle> {
         let report = self.check_target(target)?;
-        let member = self.state.members.get(target);
-        if let Some(why) = member.and_then(Member::no_failover_reason) {
-            let text =
-                format!("{target} is not eligible for promotion because {why}: make it eligible");
-            return Err(Obstacle::new(RefusalCode::NotEligible, text));
-        }
-        let corrupt = report
-            .integrity
-            .corruption
-            .map(|_| "it has corrupt pages".to_owned());
-        if let Some(why) = report.promotion_blocker().or(corrupt) {
-            let text = format!("{target} cannot be promoted because {why}");
-            return Err(Obstacle::new(RefusalCode::NotEligible, text));
+        let refusal = match self.state.eligibility(report) {
+            Eligibility::Excluded(why) => Some(format!(
+                "is not eligible for promotion because {why}: make it eligible"
+            )),
+            Eligibility::Unfit(why) => Some(format!("cannot be promoted because {why}")),
+            // An operator may choose an impaired member, but not spread its corruption.
+            Eligibility::Impaired(why) if report.integrity.corruption.is_some() => {
+                Some(format!("cannot be promoted because {why}"))
+            }
+            Eligibility::Impaired(_) | Eligibility::Fit => None,
+        };
+        if let Some(refusal) = refusal {
+            return Err(Obstacle::new(
+                RefusalCode::NotEligible,
+                format!("{target} {refusal}"),
+            ));
         }
         if report.role != Role::Replica || report.state != MemberState::Streaming {
             let why = report.reason.map_or("", |reason| reason.code());

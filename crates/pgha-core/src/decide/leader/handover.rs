@@ -12,6 +12,7 @@ use crate::journal::{Cause, JournalEntry};
 use crate::operation::{Change, Operation};
 use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
+use crate::takeover::Replicas;
 
 /// How long a handover that cannot be refused waits for copies of the declared slots.
 const SLOT_COPY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,11 +82,10 @@ pub(super) fn leave_corrupt_primary(
     if (was_aborted || came_back) && input.now < tried + RETRY_DELAY {
         return;
     }
-    let clean = reports.all_fresh().filter(|report| {
-        report.integrity.is_clean_after(corruption)
-            && !report.integrity.collation_mismatch
-            && input.is_successor(report, record, holder.received)
-    });
+    let replicas = Replicas::new(state, record, reports.all_fresh(), holder.received);
+    let clean = replicas
+        .fit_successors()
+        .filter(|report| report.integrity.is_clean_after(corruption));
     let priority = |report: &&MemberReport| Some(state.members.get(&report.name)?.priority);
     let has_slots = |report: &MemberReport| reports.view().check_slots(&report.name).is_ok();
     let next = clean.max_by_key(|it| (has_slots(it), Reverse(it.readiness), priority(it)));

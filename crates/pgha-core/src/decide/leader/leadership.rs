@@ -80,9 +80,7 @@ fn better_leaders<'a>(
         .values()
         .filter(|name| *name != me)
         .filter_map(|name| {
-            let report = reports
-                .fresh(name)
-                .filter(|it| !it.shutting_down && !it.health.store_stalls)?;
+            let report = reports.fresh(name).filter(|it| it.joins_elections())?;
             let other = rank(state, report);
             let is_better = match own {
                 None => Some(name) != primary,

@@ -32,13 +32,9 @@ impl<'a> Reports<'a> {
     /// The cluster as operations see it. A slow member still counts.
     pub(super) fn view(&self) -> View<'_> {
         let input = self.input;
-        let others = input
-            .peers
-            .keys()
-            .filter_map(|name| input.live_report(name));
         View {
             state: input.state,
-            reports: self.own.iter().chain(others).collect(),
+            reports: self.own.iter().chain(input.live_reports()).collect(),
         }
     }
 

@@ -6,10 +6,10 @@ use crate::decide::input::step;
 use crate::decide::member::health;
 use crate::decide::{Decision, Input};
 use crate::journal::{Cause, TimedStep};
-use crate::report::{MemberReport, Role};
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
-use crate::{Lsn, Mono, Reason, StartKind};
+use crate::takeover::Replicas;
+use crate::{Mono, Reason, StartKind};
 
 /// Whether the epoch has to end, and why.
 pub(super) fn revoke_cause(
@@ -97,19 +97,7 @@ fn has_promotable_replica(
     reports: &Reports<'_>,
     record: &PrimaryRecord,
 ) -> bool {
-    let settings = &input.state.settings;
-    let known_end = record.lsn.max(record.known_end);
-    let near = |end: Lsn| end.bytes_behind(known_end) <= settings.max_lag_on_failover;
-    let fit = |report: &MemberReport| {
-        report.role == Role::Replica
-            && report.promotion_blocker().is_none()
-            && report.timeline == Some(record.timeline)
-            && report.received.is_some_and(near)
-    };
-    settings.on_primary_crash != OnPrimaryCrash::Restart
-        && input
-            .state
-            .data_members()
-            .filter(|(name, member)| **name != record.node && member.no_failover_reason().is_none())
-            .any(|(name, _)| reports.fresh(name).is_some_and(fit))
+    let replicas = Replicas::new(input.state, record, reports.all_fresh(), None);
+    input.state.settings.on_primary_crash != OnPrimaryCrash::Restart
+        && replicas.successors().next().is_some()
 }

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::control::stop;
-use super::offer::offers_in;
 use crate::decide::local::STANDBY_LAG_MAX;
 use crate::decide::timers::{FAILURE_MEMORY, REPORT_INTERVAL};
 use crate::decide::{Action, Decision, Input, StopMode, Tree};
@@ -87,8 +86,7 @@ fn due_stop(input: &Input<'_>) -> Option<StopMode> {
     let (local, timeout) = (&input.local.synchronous, timeout(input));
     let is_usable =
         |it: &&Offer| it.kind > OfferKind::AfterShutdown || local.caught_up.contains(&it.member);
-    let offers = input.fresh_reports().flat_map(|it| offers_in(input, it));
-    let kind = offers.filter(is_usable).max()?.kind;
+    let kind = input.offers().filter(is_usable).max()?.kind;
     let is_due = match kind {
         OfferKind::Urgent => !can_change_standbys(input) || local.wait.stalled_for >= timeout * 2,
         OfferKind::Ready | OfferKind::AfterShutdown => {
@@ -154,8 +152,7 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
         OfferKind::Ready => is_undecided && suspect != Some(&offer.member),
         OfferKind::Urgent => true,
     };
-    let mut offers = input.fresh_reports().flat_map(|it| offers_in(input, it));
-    let may_be_replaced = may_step_down(input) && offers.any(counts);
+    let may_be_replaced = may_step_down(input) && input.offers().any(counts);
     let is_leaving = local.planned.shutting_down || local.run.stopping.is_some();
     let stays = |name: &MemberName| {
         *name == input.me.name || input.fresh(name).is_some_and(|it| !it.shutting_down)

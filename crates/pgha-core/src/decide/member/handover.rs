@@ -109,17 +109,14 @@ fn prepare(
 /// The reachable replicas that could take over.
 fn successors<'a>(
     input: &Input<'a>,
-    record: &PrimaryRecord,
+    record: &'a PrimaryRecord,
     handover: &Handover,
 ) -> Vec<&'a MemberReport> {
     let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
     let slots = input.state.operations.required_slots(record.epoch);
-    let others = input.peers.keys().filter_map(|name| input.fresh(name));
-    let able = others.filter(|report| {
-        let follows =
-            report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
-        let has_slots = slots.is_none_or(|slots| report.missing_slot(slots).is_none());
-        follows && has_slots && report.promotion_blocker().is_none() && may(&report.name)
+    let replicas = input.replicas(record);
+    let able = replicas.streaming().filter(|report| {
+        may(&report.name) && slots.is_none_or(|slots| report.missing_slot(slots).is_none())
     });
     able.collect()
 }
@@ -127,11 +124,8 @@ fn successors<'a>(
 /// Asks the poolers to pause for this handover. Returns true while the primary still waits for one.
 fn wait_for_poolers(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> bool {
     // A dead member has no clients to hold.
-    let living = input
-        .peers
-        .keys()
-        .filter_map(|name| input.live_report(name));
-    let mut pools = living
+    let mut pools = input
+        .live_reports()
         .flat_map(|report| &report.pools)
         .chain(&input.local.planned.pools);
     let is_busy = |pool: &PoolReport| !pool.read_only && pool.paused != Some(handover.index);

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use super::control::stop;
-use super::{commits, handover, offer};
+use super::{commits, handover};
 use crate::decide::timers::LATE_AFTER;
 use crate::decide::{Action, Decision, Input, Local, StopMode, Tree};
 use crate::health::{DiskState, HealthReport};
 use crate::journal::{Cause, JournalEntry, ReleaseCause};
-use crate::report::{MemberReport, MemberState, OfferKind, Role};
+use crate::report::{MemberReport, MemberState, Offer, OfferKind, Role};
 use crate::state::PrimaryRecord;
 use crate::text::human_bytes;
 use crate::{Epoch, Reason, StartKind};
@@ -63,7 +63,7 @@ pub(super) fn step_down(
         let backoff = commits::step_down_backoff(in_a_row.count());
         // A restart disconnects the sessions that still work, and does not repair a fault that
         // other members share.
-        let is_shared = live_reports(input).any(|report| report.health.logins_fail);
+        let is_shared = input.live_reports().any(|report| report.health.logins_fail);
         input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
     };
     if !is_due && !local.is_stopping_for_logins() {
@@ -79,34 +79,13 @@ pub(super) fn step_down(
 /// Returns true if a replica that was measured to work could be promoted without this member. It
 /// need not stream: a WAL sender may hang with the disk.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let on_history =
-        |timeline| timeline == record.timeline || !record.opened && timeline == record.parent;
-    let fresh = input.peers.keys().filter_map(|name| input.fresh(name));
-    let answering = fresh.filter(|report| {
-        report.role == Role::Replica
-            && report.health.disk == DiskState::Working
-            && report.timeline.is_some_and(on_history)
-            && !report.shutting_down
-    });
-    let answering: Vec<_> = answering.collect();
-    let end = input.local.run.probe.as_ref().map(|probe| probe.received);
+    let is_measured = |report: &MemberReport| report.health.disk == DiskState::Working;
+    let works = |report: &MemberReport| is_measured(report) && !report.health.logins_fail;
     // This member may hear too few of the replicas to judge.
-    let mut offers = input
-        .fresh_reports()
-        .flat_map(|it| offer::offers_in(input, it));
-    let is_measured = |name| {
-        input
-            .fresh(name)
-            .is_none_or(|it| it.health.disk == DiskState::Working)
+    let is_offered = |offer: &Offer| {
+        offer.kind >= OfferKind::Ready && input.fresh(&offer.member).is_none_or(is_measured)
     };
-    offers.any(|it| it.kind >= OfferKind::Ready && is_measured(&it.member))
-        || answering.iter().any(|report| {
-            let member = input.state.members.get(&report.name);
-            member.is_some_and(|member| member.no_failover_reason().is_none())
-                && report.promotion_blocker().is_none()
-                && !report.health.logins_fail
-                && offer::has_enough_wal(input, record, &answering, report, end)
-        })
+    input.replicas(record).successors().any(works) || input.offers().any(is_offered)
 }
 
 /// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would
@@ -142,20 +121,13 @@ pub(super) fn restart_replica(
         && !input.state.paused
         && local.run.probe.is_some()
         && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
-        && live_reports(input).all(allows_restart);
+        && input.live_reports().all(allows_restart);
     if !is_due && !local.is_stopping_for_logins() {
         return false;
     }
     stop(input, StopMode::Fast, decision);
     decision.set_state(Role::None, MemberState::Stopping, Reason::Hung);
     true
-}
-
-fn live_reports<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a MemberReport> {
-    input
-        .peers
-        .keys()
-        .filter_map(|name| input.live_report(name))
 }
 
 /// Puts a health problem, or the progress of recovery, into the state that operators see.

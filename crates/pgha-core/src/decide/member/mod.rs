@@ -19,7 +19,6 @@ pub(super) mod handover;
 pub(super) mod health;
 pub(super) mod links;
 mod maintenance;
-pub(super) mod offer;
 mod preparation;
 mod primary;
 mod repair;

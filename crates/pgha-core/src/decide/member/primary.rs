@@ -283,9 +283,7 @@ fn step_down_for_full_disk(
     if local.host.free_space != FreeSpace::Exhausted || !lasts || input.state.paused {
         return false;
     }
-    let end = local.run.probe.as_ref().map(|probe| probe.received);
-    let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
-    if !others.any(|report| input.is_successor(report, record, end)) {
+    if input.replicas(record).fit_successors().next().is_none() {
         return false;
     }
     // A fast stop sends the replicas the remaining WAL, even if its checkpoint never finishes.

@@ -2,6 +2,7 @@
 
 pub(super) mod downtime;
 mod lease_ceiling;
+mod offer;
 pub(super) mod read;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use super::input::step;
 use super::member::fencing::has_opened_late;
 use super::member::wal_position::{loss_to_report, wal_position};
 use super::member::{
-    clones, declared_slots, fetch, health, links, offer, slot_copies, standby_cluster, synchronous,
+    clones, declared_slots, fetch, health, links, slot_copies, standby_cluster, synchronous,
 };
 use super::timers::CATCH_UP_TIMEOUT;
 use super::{Data, Input, Job, JobKind, Rationale, Tree};

@@ -103,11 +103,10 @@ fn may_have_unreplicated_wal(input: &Input<'_>) -> bool {
     let state = input.state;
     let named = state.primary().map(|record| &record.node);
     let last = named.or_else(|| Some(&state.last_primary.as_ref()?.node));
-    let mut others = input
-        .peers
-        .keys()
-        .filter_map(|name| input.live_report(name));
-    last == Some(&input.me.name) && others.any(|other| other.adopted > state.epoch)
+    last == Some(&input.me.name)
+        && input
+            .live_reports()
+            .any(|other| other.adopted > state.epoch)
 }
 
 fn is_on_history(input: &Input<'_>) -> bool {

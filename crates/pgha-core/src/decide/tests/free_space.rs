@@ -7,7 +7,7 @@ use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::free_space::FreeSpace;
-use crate::report::{MemberReport, MemberState};
+use crate::report::{MemberReport, MemberState, Role};
 use crate::{Epoch, Lsn, StartKind, TimelineId};
 
 /// The primary n2 has crashed at 0x1000. n2 and n3 have answered with this free space, and n3 with
@@ -77,6 +77,7 @@ fn the_election_waits_for_a_member_with_free_space() {
 
 fn streaming(id: u64, free_space: FreeSpace) -> MemberReport {
     MemberReport {
+        role: Role::Replica,
         state: MemberState::Streaming,
         timeline: Some(TimelineId(1)),
         received: Some(Lsn::ZERO),

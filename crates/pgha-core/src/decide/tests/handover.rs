@@ -7,7 +7,7 @@ use super::scene::{NOW, Scene};
 use crate::command::{Command, Revoke};
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::report::{MemberState, PoolReport};
+use crate::report::{MemberState, PoolReport, Role};
 use crate::{Epoch, Mono, Nonce, StartKind, TimelineId};
 
 #[test]
@@ -189,7 +189,7 @@ pub(super) fn handing_over() -> (Scene, u64) {
 /// The target, whose pooler holds its clients for this handover.
 fn receive_target_report(scene: &mut Scene, read_only: bool, paused: Option<u64>) {
     let mut target = report_of(3);
-    target.state = MemberState::Streaming;
+    (target.role, target.state) = (Role::Replica, MemberState::Streaming);
     target.pools = vec![PoolReport {
         read_only,
         paused,
@@ -268,4 +268,18 @@ fn a_pooler_resumes_once_the_next_primary_serves() {
     };
     assert_eq!(paused(None), Some(scene.index));
     assert_eq!(paused(Some(Epoch(2))), None);
+}
+
+#[test]
+fn a_primary_does_not_stop_for_a_replica_that_may_not_be_promoted() {
+    let stops = |change: fn(&mut crate::Member)| {
+        let (mut scene, _) = handing_over();
+        scene.state.handover.as_mut().expect("begun").target = None;
+        receive_target_report(&mut scene, true, None);
+        change(scene.state.members.get_mut(&name(3)).expect("a member"));
+        scene.decide().why.state == MemberState::Stopping
+    };
+    assert!(stops(|_| {}));
+    assert!(!stops(|replica| replica.priority = 0));
+    assert!(!stops(|replica| replica.tags.drained = true));
 }

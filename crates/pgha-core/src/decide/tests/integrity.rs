@@ -9,7 +9,7 @@ use crate::decide::*;
 use crate::integrity::{Corruption, Integrity};
 use crate::journal::Cause;
 use crate::operation::Change;
-use crate::report::{MemberReport, MemberState, ReadStatus};
+use crate::report::{MemberReport, MemberState, ReadStatus, Role};
 use crate::settings::SyncMode;
 use crate::{Command, Epoch, Lsn, MemberName, Phase, StartKind, TimelineId};
 
@@ -122,6 +122,11 @@ fn a_named_primary_with_a_collation_mismatch_keeps_its_gate_closed() {
 fn member(id: u64, integrity: Integrity) -> MemberReport {
     let is_primary = id == 2;
     MemberReport {
+        role: if is_primary {
+            Role::Primary
+        } else {
+            Role::Replica
+        },
         state: match is_primary {
             true => MemberState::Running,
             false => MemberState::Streaming,

@@ -7,13 +7,14 @@ use super::handover::{handing_over, stops};
 use super::scene::{NOW, Scene};
 use crate::Lsn;
 use crate::decide::{Action, JobDone, Probe, StopMode};
-use crate::report::{MemberReport, MemberState};
+use crate::report::{MemberReport, MemberState, Role};
 
 const MIB: u64 = 1 << 20;
 const LONG: Duration = Duration::from_secs(600);
 
 fn report_target(scene: &mut Scene, received: u64, replayed: u64) {
     scene.receive(MemberReport {
+        role: Role::Replica,
         state: MemberState::Streaming,
         received: Some(Lsn(received)),
         replayed: Some(Lsn(replayed)),

@@ -208,14 +208,7 @@ pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
         .map(|position| position.position.end);
     let exact = shutdown.max(read).max(revoked.reported_flush);
     let reported = renewed.max(exact);
-    // A primary that never opened wrote nothing of its own, and its predecessor's WAL can still be
-    // recovered, so the loss is measured against that too. Otherwise each failed promotion would
-    // reset the limit.
-    let began = if previous.opened {
-        previous.lsn
-    } else {
-        previous.lsn.max(previous.known_end)
-    };
+    let began = previous.inherited_end();
     KnownEnd {
         lsn: reported.unwrap_or(began).max(began),
         // A minority of voters may have only stale information about the old primary. A primary
