@@ -16,6 +16,7 @@ pub mod free_space;
 pub mod gate;
 pub mod health;
 mod ids;
+pub mod impairment;
 pub mod integrity;
 pub mod invariant;
 pub mod journal;

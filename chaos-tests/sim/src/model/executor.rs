@@ -64,9 +64,9 @@ impl World {
             Action::Begin(kind) => self.begin_job(node, kind),
             Action::CancelJob => self.cancel_job(node),
             Action::Abandon => self.abandon(node),
-            Action::StepDown(epoch, mode) => {
+            Action::StepDown(step) => {
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.epochs.stepped_down = Some((epoch, mode));
+                    sidecar.local.epochs.stepped_down = Some(step);
                 }
             }
             Action::UnblockReplay => self.unblock_replay(node),

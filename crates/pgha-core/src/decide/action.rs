@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::decide::local::{JobKind, StopMode, Upstream};
+use crate::decide::local::{JobKind, StepDown, StopMode, Upstream};
 use crate::lineage::Fork;
 use crate::operation::{Maintenance, RequestId};
 use crate::report::{Fetch, MemberState, Role};
@@ -51,8 +51,8 @@ pub enum Action {
     /// Declare the primary's PostgreSQL hung because its disk hangs: the lease is not renewed, and
     /// it is killed.
     Abandon,
-    /// Record that the primary of this epoch stops in this mode, because its commits are blocked.
-    StepDown(Epoch, StopMode),
+    /// Record that the primary stops because of an impairment.
+    StepDown(StepDown),
     /// Terminate the sessions that block WAL replay.
     UnblockReplay,
     /// Keep exactly these of pgha's slots on the PostgreSQL of this member.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::RaftView;
 use super::local::{Local, Unreplayed};
 use crate::downtime::SendTime;
+use crate::impairment::Impairment;
 use crate::journal::TimedStep;
 use crate::lineage::Position;
 use crate::report::{MemberReport, Offer};
@@ -94,6 +95,12 @@ impl<'a> Input<'a> {
     pub(super) fn replicas(&self, record: &'a PrimaryRecord) -> Replicas<'a> {
         let end = self.local.run.probe.as_ref().map(|probe| probe.received);
         Replicas::new(self.state, record, self.fresh_reports(), end)
+    }
+
+    /// Whether this primary may step down for `impairment` now.
+    pub(super) fn may_step_down(&self, impairment: Impairment) -> bool {
+        let due = self.since.phase + impairment.backoff(self.state, &self.me.name);
+        !self.state.paused && self.now >= due
     }
 
     /// The offers to take over in the current epoch, also those that other members pass on.

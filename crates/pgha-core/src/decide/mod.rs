@@ -25,8 +25,8 @@ pub use local::{
     AbandonedRecord, Data, DataCluster, DeclaredSlots, Epochs, Failures, Faults, Host, Job,
     JobDone, JobFailure, JobKind, LastRun, Leading, LeaseView, Local, LocalGrant, ObservedSource,
     Planned, Preparation, Probe, Receivers, Releasable, Requests, Run, Sender, ShadowData,
-    SlotComparison, SlotCopies, SlotError, StopMode, Stream, Synchronized, Tree, Unreplayed,
-    Upstream, UserSlot, Wal,
+    SlotComparison, SlotCopies, SlotError, StepDown, StopMode, Stream, Synchronized, Tree,
+    Unreplayed, Upstream, UserSlot, Wal,
 };
 pub use member::commits::commits_finding;
 pub use member::declared_slots::slot_finding;

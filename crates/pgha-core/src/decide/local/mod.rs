@@ -30,7 +30,8 @@ pub use receiver::Receivers;
 pub use requests::Requests;
 pub use slot_copies::{SlotComparison, SlotCopies};
 pub use states::{
-    Data, DataCluster, Failures, ObservedSource, Releasable, StopMode, Tree, Unreplayed, Upstream,
+    Data, DataCluster, Failures, ObservedSource, Releasable, StepDown, StopMode, Tree, Unreplayed,
+    Upstream,
 };
 pub use subjects::{
     DeclaredSlots, Epochs, Faults, Host, LastRun, Leading, Planned, Run, ShadowData, Stream, Wal,

@@ -325,6 +325,23 @@ impl Local {
         self.run.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
+    /// Carries out [`crate::decide::Action::Abandon`]: PostgreSQL counts as hung until it has exited,
+    /// even if its disk comes back.
+    pub fn abandon(&mut self) {
+        if matches!(self.tree, Tree::Primary { .. }) {
+            self.run.abandoned = self.health.disk_problem().map(str::to_owned);
+            self.set_hung(self.run.hung);
+        }
+    }
+
+    /// Why the primary is being stopped, if an impairment is the cause.
+    pub fn health_cause(&self) -> Option<String> {
+        let step = self.epochs.stepped_down;
+        let step = step.filter(|step| self.epochs.served == Some(step.epoch));
+        let cause = step.map(|step| step.impairment.cause().into());
+        self.run.abandoned.clone().or(cause)
+    }
+
     /// Records a measurement of the disks.
     pub fn set_free_space(
         &mut self,

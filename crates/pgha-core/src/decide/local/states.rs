@@ -1,5 +1,6 @@
 //! The states of the data directory, of PostgreSQL and of its upstream.
 
+use crate::impairment::Impairment;
 use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier, TimelineId};
 
 /// See [`super::Wal::unreplayed`].
@@ -145,4 +146,15 @@ pub struct Releasable {
     pub cause: String,
     /// When the guard reported it.
     pub at: Mono,
+}
+
+/// A primary's decision to stop because of an impairment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepDown {
+    /// The epoch that it gives up.
+    pub epoch: Epoch,
+    /// Why.
+    pub impairment: Impairment,
+    /// How PostgreSQL is stopped.
+    pub mode: StopMode,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{
     AbandonedRecord, Failures, JobFailure, ObservedSource, Preparation, Probe, Receivers,
-    Releasable, SlotCopies, SlotError, StopMode, Unreplayed, Upstream,
+    Releasable, SlotCopies, SlotError, StepDown, StopMode, Unreplayed, Upstream,
 };
 use crate::command::Opened;
 use crate::downtime::LastWritable;
@@ -193,8 +193,8 @@ pub struct Epochs {
     pub resigned: Epoch,
     /// An epoch of which no process is left, and whose secret is at hand.
     pub releasable: Option<Releasable>,
-    /// The last epoch that this primary ended because its commits were blocked, and how it stopped.
-    pub stepped_down: Option<(Epoch, StopMode)>,
+    /// The last time that this member stepped down as primary.
+    pub stepped_down: Option<StepDown>,
     /// On a primary: the member whose turn it is to clone or to restart for slot copies, and since
     /// when.
     pub clone_turn: Option<(MemberName, Mono)>,

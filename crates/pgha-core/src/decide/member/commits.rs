@@ -3,31 +3,17 @@
 
 use std::time::Duration;
 
-use super::control::stop;
+use crate::MemberName;
 use crate::decide::local::STANDBY_LAG_MAX;
 use crate::decide::timers::{FAILURE_MEMORY, REPORT_INTERVAL};
-use crate::decide::{Action, Decision, Input, StopMode, Tree};
+use crate::decide::{Input, StopMode, Tree};
+use crate::impairment::Impairment;
 use crate::journal::Cause;
-use crate::report::{CommitStall, Finding, MemberReport, MemberState, Offer, OfferKind, Role};
+use crate::report::{CommitStall, Finding, MemberReport, Offer, OfferKind};
 use crate::settings::{SyncMode, waits_for_replicas};
-use crate::state::PrimaryRecord;
-use crate::{MemberName, Reason};
 
 /// A test write that takes longer may be the start of a hang.
 const DISK_DOUBT: Duration = Duration::from_millis(500);
-/// How long a primary serves before it steps down, indexed by the number of consecutive epochs that
-/// ended for the same reason. The cause may follow the clients from one primary to the next.
-const STEP_DOWN_BACKOFF: [Duration; 4] = [
-    Duration::ZERO,
-    Duration::from_secs(30),
-    Duration::from_secs(600),
-    Duration::from_secs(3600),
-];
-
-/// See [`STEP_DOWN_BACKOFF`].
-pub(super) fn step_down_backoff(in_a_row: usize) -> Duration {
-    STEP_DOWN_BACKOFF[in_a_row.min(STEP_DOWN_BACKOFF.len() - 1)]
-}
 
 /// After this time a stall counts as blocked commits. The failed tests of an outage that has ended
 /// are forgotten by then, because a stall counts only while the lease is renewed (P15).
@@ -56,32 +42,10 @@ fn waits_for_standbys(input: &Input<'_>) -> bool {
     input.local.epochs.gate_open.is_none() || setting.is_none_or(waits_for_replicas)
 }
 
-/// Ends the epoch if commits are blocked and another member could do better. Returns true while
-/// PostgreSQL is being stopped.
-pub(super) fn step_down(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> bool {
-    let mode = match input.local.epochs.stepped_down {
-        Some((epoch, mode)) if epoch == record.epoch => mode,
-        _ => {
-            let Some(mode) = due_stop(input) else {
-                return false;
-            };
-            decision.act(Action::StepDown(record.epoch, mode));
-            mode
-        }
-    };
-    decision.act(Action::DrainGate(record.epoch));
-    stop(input, mode, decision);
-    decision.set_state(Role::Primary, MemberState::Stopping, Reason::AwaitsStandbys);
-    true
-}
-
-/// How to stop PostgreSQL now. A clean shutdown would wait for the standbys that are stuck, so it
-/// is made only for a successor that needs its proof.
-fn due_stop(input: &Input<'_>) -> Option<StopMode> {
+/// How to stop PostgreSQL, if commits are blocked and another member could do better. A clean
+/// shutdown would wait for the standbys that are stuck, so it is made only for a successor that
+/// needs its proof.
+pub(super) fn due_stop(input: &Input<'_>) -> Option<StopMode> {
     stall(input).filter(|it| it.is_blocked && may_step_down(input))?;
     let (local, timeout) = (&input.local.synchronous, timeout(input));
     let is_usable =
@@ -100,20 +64,12 @@ fn due_stop(input: &Input<'_>) -> Option<StopMode> {
     })
 }
 
-/// The cause may follow the role. So each member steps down once at once, and then ever later.
+/// Whether a step-down is allowed and could help. The next primary would wait for the same replay.
 fn may_step_down(input: &Input<'_>) -> bool {
-    let (state, local) = (input.state, input.local);
-    let in_a_row = state
-        .journal
-        .iter()
-        .rev()
-        .take_while(|it| it.cause.is_blocked_commits());
-    let own = in_a_row.filter(|it| it.previous_primary.as_ref() == Some(&input.me.name));
-    !state.paused
-        && local.run.stopping.is_none()
-        && !local.synchronous.wait.awaits_replay
+    input.may_step_down(Impairment::BlockedCommits)
+        && input.local.run.stopping.is_none()
+        && !input.local.synchronous.wait.awaits_replay
         && waits_for_standbys(input)
-        && input.now >= input.since.phase + step_down_backoff(own.count())
 }
 
 /// Whether other standbys keep up, and a Raft leader can learn of that.

@@ -55,7 +55,11 @@ fn release_lease(input: &Input<'_>, decision: &mut Decision) {
         .handover
         .as_ref()
         .is_some_and(|h| h.epoch == releasable.epoch)
-        || input.local.epochs.stepped_down == Some((releasable.epoch, StopMode::Fast));
+        || input
+            .local
+            .epochs
+            .stepped_down
+            .is_some_and(|step| step.epoch == releasable.epoch && step.mode == StopMode::Fast);
     let overdue = releasable.at + SHUTDOWN_READ_TIMEOUT;
     if planned && matches!(input.local.data, Data::Unknown) && input.now < overdue {
         return decision.wake(input.now, overdue);

@@ -1,15 +1,13 @@
-//! What a member does when clients cannot commit or log in, and what it reports about that
-//! (decision 0048).
+//! What a member reports about its disks, logins and recovery (decision 0048).
 
 use std::time::Duration;
 
 use super::control::stop;
-use super::{commits, handover};
+use super::handover;
 use crate::decide::timers::LATE_AFTER;
-use crate::decide::{Action, Decision, Input, Local, StopMode, Tree};
-use crate::health::{DiskState, HealthReport};
-use crate::journal::{Cause, JournalEntry, ReleaseCause};
-use crate::report::{MemberReport, MemberState, Offer, OfferKind, Role};
+use crate::decide::{Action, Decision, Input, StopMode, Tree};
+use crate::health::HealthReport;
+use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::text::human_bytes;
 use crate::{Epoch, Reason, StartKind};
@@ -29,63 +27,6 @@ pub(in crate::decide) const fn stall_timeout(record: &PrimaryRecord) -> Duration
         StartKind::Promotion => PROMOTION_STALL_TIMEOUT,
         StartKind::Restart | StartKind::Initial | StartKind::Reinstatement => RESTART_STALL_TIMEOUT,
     }
-}
-
-/// Ends the epoch of a primary that cannot serve clients, if that is likely to help. Returns true
-/// while PostgreSQL is being stopped.
-pub(super) fn step_down(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> bool {
-    let (local, may) = (input.local, !input.state.paused);
-    if local.health.disk() == DiskState::Hung {
-        if may && local.run.abandoned.is_none() && has_successor(input, record) {
-            decision.act(Action::Abandon);
-        }
-        return false;
-    }
-    let is_due = may && local.health.login_problem().is_some() && {
-        let ended_for_logins = |entry: &&JournalEntry| {
-            matches!(
-                &entry.cause,
-                Cause::Released {
-                    why: ReleaseCause::FailingLogins
-                }
-            )
-        };
-        let in_a_row = input
-            .state
-            .journal
-            .iter()
-            .rev()
-            .take_while(ended_for_logins);
-        let backoff = commits::step_down_backoff(in_a_row.count());
-        // A restart disconnects the sessions that still work, and does not repair a fault that
-        // other members share.
-        let is_shared = input.live_reports().any(|report| report.health.logins_fail);
-        input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
-    };
-    if !is_due && !local.is_stopping_for_logins() {
-        return false;
-    }
-    // It can still flush and stream, so a fast shutdown loses nothing.
-    decision.act(Action::DrainGate(record.epoch));
-    stop(input, StopMode::Fast, decision);
-    decision.set_state(Role::Primary, MemberState::Stopping, Reason::Hung);
-    true
-}
-
-/// Returns true if a replica that was measured to work could be promoted without this member. It
-/// need not stream: a WAL sender may hang with the disk.
-fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let is_measured = |report: &MemberReport| report.health.disk == DiskState::Working;
-    let works = |report: &MemberReport| is_measured(report) && !report.health.logins_fail;
-    // This member may hear too few of the replicas to judge.
-    let is_offered = |offer: &Offer| {
-        offer.kind >= OfferKind::Ready && input.fresh(&offer.member).is_none_or(is_measured)
-    };
-    input.replicas(record).successors().any(works) || input.offers().any(is_offered)
 }
 
 /// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would
@@ -122,7 +63,7 @@ pub(super) fn restart_replica(
         && local.run.probe.is_some()
         && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
         && input.live_reports().all(allows_restart);
-    if !is_due && !local.is_stopping_for_logins() {
+    if !is_due && !(local.run.stopping.is_some() && local.faults.down_for_logins) {
         return false;
     }
     stop(input, StopMode::Fast, decision);
@@ -186,33 +127,5 @@ pub(in crate::decide) fn report(input: &Input<'_>) -> HealthReport {
             .probe
             .as_ref()
             .is_some_and(|it| it.is_replay_blocked),
-    }
-}
-
-impl Local {
-    /// Carries out [`Action::Abandon`]: PostgreSQL counts as hung until it has exited, even if its
-    /// disk comes back.
-    pub fn abandon(&mut self) {
-        if matches!(self.tree, Tree::Primary { .. }) {
-            self.run.abandoned = self.health.disk_problem().map(str::to_owned);
-            self.set_hung(self.run.hung);
-        }
-    }
-
-    /// Why the primary is being stopped, if its health is the cause.
-    pub fn health_cause(&self) -> Option<String> {
-        let logins = self
-            .is_stopping_for_logins()
-            .then(|| ReleaseCause::FailingLogins.into());
-        let steps_down = self
-            .epochs
-            .stepped_down
-            .filter(|(epoch, _)| self.epochs.served == Some(*epoch));
-        let commits = steps_down.map(|_| ReleaseCause::BlockedCommits.into());
-        self.run.abandoned.clone().or(logins).or(commits)
-    }
-
-    fn is_stopping_for_logins(&self) -> bool {
-        self.run.stopping.is_some() && self.faults.down_for_logins
     }
 }

@@ -30,6 +30,7 @@ pub(super) mod shadows;
 pub(super) mod slot_copies;
 mod slots;
 pub(super) mod standby_cluster;
+mod step_down;
 pub(super) mod synchronous;
 mod verified_stream;
 pub(super) mod wal_position;

@@ -1,23 +1,18 @@
 //! Decisions of the member that is named primary or bootstraps the cluster: acquire the lease,
 //! start or promote, and serve.
 
-use std::time::Duration;
-
 use super::control::{begin_job, start_backoff_until, start_standby, stop};
 use super::data::refuse_data;
 use super::revoked::{detach_and_read_end, prepare_for_revoke};
-use super::{clones, commits, declared_slots, handover, health, slots, synchronous};
+use super::{clones, declared_slots, handover, slots, step_down, synchronous};
 use crate::command::Adopted;
 use crate::decide::{Action, Data, DataCluster, Decision, Input, JobKind, StopMode, Tree};
-use crate::free_space::FreeSpace;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
 const DATA_GONE: &str = "its data directory is missing or unusable";
-/// Time for a checkpoint to free WAL, or for an application to delete its unfinished files.
-const DISK_EXHAUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
@@ -167,7 +162,7 @@ fn reconcile_standby(
 
 fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if health::step_down(input, record, decision) || commits::step_down(input, record, decision) {
+    if step_down::if_impaired(input, record, decision) {
         return;
     }
     if let Some(failure) = &local.faults.job
@@ -228,7 +223,6 @@ fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
             decision.set_state(Role::Primary, MemberState::Stopping, Reason::StandbyCluster);
         }
         None if shut_down_without_quorum(input, record, decision) => {}
-        None if step_down_for_full_disk(input, record, decision) => {}
         Some(_) | None => serve(input, record, decision),
     }
 }
@@ -267,30 +261,6 @@ fn shut_down_without_quorum(
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
     decision.set_state(Role::Primary, MemberState::Stopping, Reason::ShuttingDown);
-    true
-}
-
-/// Stops a primary whose disk reserve has been exhausted for a while, if a replica with free space
-/// is caught up. Commits here block as soon as they need a new WAL file. Without such a replica the
-/// primary stays, because it still serves reads.
-fn step_down_for_full_disk(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> bool {
-    let local = input.local;
-    let lasts = input.now >= local.host.free_space_since + DISK_EXHAUSTED_TIMEOUT;
-    if local.host.free_space != FreeSpace::Exhausted || !lasts || input.state.paused {
-        return false;
-    }
-    if input.replicas(record).fit_successors().next().is_none() {
-        return false;
-    }
-    // A fast stop sends the replicas the remaining WAL, even if its checkpoint never finishes.
-    decision.act(Action::DrainGate(record.epoch));
-    stop(input, StopMode::Fast, decision);
-    decision.set_state(Role::Primary, MemberState::Stopping, Reason::Handover);
-    decision.why.detail = Some("its disk is full and the reserve is used up".to_owned());
     true
 }
 

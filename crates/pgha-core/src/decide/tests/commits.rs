@@ -68,7 +68,11 @@ fn receive_offer(scene: &mut Scene, kind: Option<OfferKind>) {
 }
 
 fn steps_down(scene: &Scene) -> bool {
-    let action = Action::StepDown(Epoch(1), StopMode::Immediate);
+    let action = Action::StepDown(StepDown {
+        epoch: Epoch(1),
+        impairment: crate::impairment::Impairment::BlockedCommits,
+        mode: StopMode::Immediate,
+    });
     scene.decide().actions.contains(&action)
 }
 

@@ -151,13 +151,21 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
         stopped.faults.restarted_for_logins, None,
         "it may restart as a replica"
     );
+    let Action::StepDown(step) = scene.decide().actions[0] else {
+        panic!("it does not step down")
+    };
+    (stopped.epochs.served, stopped.epochs.stepped_down) = (Some(step.epoch), Some(step));
     let why = stopped.health_cause().expect("a cause");
     for seconds in [30, 600, 3600, 3600] {
         let mut entry = scene.state.journal.last().expect("an entry").clone();
         entry.cause = Cause::Released {
             why: why.clone().into(),
         };
-        scene.state.journal.push(entry);
+        // Another member's step-down in between does not reset the delay.
+        for previous in [2, 3] {
+            entry.previous_primary = Some(name(previous));
+            scene.state.journal.push(entry.clone());
+        }
         scene.since.phase = ago(seconds.min(900) - 1);
         assert!(!stops(&scene));
         scene.since.phase = Mono::ZERO;

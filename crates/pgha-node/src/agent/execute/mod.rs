@@ -53,9 +53,10 @@ impl Agent {
             Action::Begin(kind) => self.start_job(kind.clone()),
             Action::CancelJob => self.cancel_job(),
             Action::Abandon => self.abandon(),
-            Action::StepDown(epoch, mode) => {
-                tracing::error!(%epoch, "commits are blocked and another member can take over: stepping down");
-                self.local.epochs.stepped_down = Some((*epoch, *mode));
+            Action::StepDown(step) => {
+                let cause = step.impairment.cause();
+                tracing::error!(epoch = %step.epoch, cause = cause.as_str(), "stepping down");
+                self.local.epochs.stepped_down = Some(*step);
             }
             Action::UnblockReplay => self.prober.iter().for_each(|it| it.unblock_replay()),
             Action::KeepSlots(names) => self.reconcile_slots(names),
