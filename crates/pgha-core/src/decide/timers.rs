@@ -23,3 +23,22 @@ pub(super) const ELECTION_TIMEOUT: Duration = ANSWER_TIMEOUT.saturating_add(Dura
 pub(super) const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A standby that has not answered and streamed this long after its start has a problem.
 pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest delay between two retries.
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The delay after this many failures in a row: half a second, doubling up to `limit`.
+pub(super) fn backoff(failures: u32, limit: Duration) -> Duration {
+    let doublings = failures.saturating_sub(1).min(10);
+    (Duration::from_millis(500) * (1 << doublings)).min(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_up_to_its_limit() {
+        let seconds = [2, 3, 4, 5, 6, 7, u32::MAX].map(|n| backoff(n, BACKOFF_MAX).as_secs());
+        assert_eq!(seconds, [1, 2, 4, 8, 16, 30, 30]);
+    }
+}

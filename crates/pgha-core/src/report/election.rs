@@ -73,3 +73,10 @@ pub struct Fetch {
     /// The member that has the WAL but must not become primary.
     pub from: MemberName,
 }
+
+impl WalPosition {
+    /// Whether it is from the former primary, whose PostgreSQL still runs.
+    pub const fn is_running_primary(&self) -> bool {
+        self.former_primary && self.running
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::decide::timers::{BACKOFF_MAX, backoff};
 use crate::decide::{Action, Data, DataCluster, Decision, Input, JobFailure, JobKind, StopMode};
 use crate::report::{MemberState, Role};
 use crate::{Mono, Reason, TimelineId};
@@ -12,9 +13,6 @@ const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An immediate stop that takes longer becomes a kill.
 const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The longest delay between two retries.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Requests a stop, escalating the mode if the previous request has timed out.
 pub(super) fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
@@ -71,7 +69,7 @@ pub(super) fn wait_for_job_backoff(
     else {
         return false;
     };
-    let until = failure.at + backoff(failure.count);
+    let until = failure.at + backoff(failure.count, BACKOFF_MAX);
     if input.now >= until {
         return false;
     }
@@ -108,11 +106,6 @@ pub(super) fn start_standby(
 /// When the backoff after failed starts of PostgreSQL expires, if it is still running.
 pub(super) fn start_backoff_until(input: &Input<'_>) -> Option<Mono> {
     let failures = &input.local.faults.start;
-    let until = failures.at + backoff(failures.count);
+    let until = failures.at + backoff(failures.count, BACKOFF_MAX);
     (failures.count > 0 && input.now < until).then_some(until)
-}
-
-fn backoff(failures: u32) -> Duration {
-    let doublings = failures.saturating_sub(1).min(6);
-    (Duration::from_millis(500) * (1 << doublings)).min(BACKOFF_MAX)
 }

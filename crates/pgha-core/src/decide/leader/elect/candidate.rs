@@ -1,159 +1,177 @@
-//! The members that have answered the Revoke, and whether each may be promoted.
+//! The members that have answered the Revoke, and whether each may be promoted at all.
 
-use std::cmp::Reverse;
-
-use crate::decide::Input;
-use crate::decide::leader::reports::Reports;
-use crate::journal::{Cause, Restore};
-use crate::profile::Readiness;
+use super::cut_off;
+use super::election::{Answer, Election};
+use super::lag::{ExcessLag, excess_lag, is_complete};
+use super::rank::Rank;
+use crate::decide::member::fetch::wal_extent;
+use crate::journal::Cause;
 use crate::report::{MemberReport, WalPosition};
-use crate::settings::Preferred;
-use crate::state::{Fitness, Revoked};
-use crate::{ClusterState, Epoch, MemberName};
+use crate::state::Fitness;
+use crate::takeover::Eligibility;
+use crate::{ClusterState, Epoch, Lsn, TimelineId};
 
-/// A report, and whether its member may be promoted.
-#[derive(Clone)]
+/// An answer, and what the election has found out about it.
 pub(super) struct Candidate<'a> {
     pub(super) report: &'a MemberReport,
     pub(super) wal_position: &'a WalPosition,
+    pub(super) rank: Rank<'a>,
+    /// Why it is not promoted.
     pub(super) refused: Option<String>,
-    /// Rejected because its data diverged, on a timeline that the cluster assigned.
+    /// Its data diverged, on a timeline that the cluster assigned.
     pub(super) diverged: bool,
+    /// See [`is_complete`].
+    pub(super) is_complete: bool,
+    /// See [`excess_lag`].
+    pub(super) excess_lag: Option<ExcessLag>,
+    /// Why it is only better than no primary.
+    pub(super) drawback: Option<Drawback>,
+    /// How often in a row it has failed to become primary.
+    pub(super) failed_attempts: u32,
     /// An operator has requested a failover to it, and has not accepted data loss.
     pub(super) is_lossless_target: bool,
-    /// It is in the last primary's site, and the site preference is enabled.
-    is_same_site: bool,
 }
 
-/// Of two candidates with the same WAL, the one with the greater preference is promoted.
-pub(super) type Preference = (Reverse<Readiness>, Reverse<u32>, bool);
+/// Why a candidate yields to another, from the mildest reason to the worst.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Drawback {
+    /// See [`Eligibility::Impaired`].
+    Impaired(&'static str),
+    /// See [`cut_off::reason`].
+    CutOff(&'static str),
+    /// Its promotions keep failing. A broken file system rarely repairs itself, and the member with
+    /// the most WAL would be chosen again each time.
+    Failing,
+}
 
-impl Candidate<'_> {
-    pub(super) fn preference(&self) -> Preference {
-        (
-            Reverse(self.report.readiness),
-            Reverse(self.report.backlog_class()),
-            self.is_same_site,
-        )
+impl<'a> Candidate<'a> {
+    fn of(election: &Election<'_>, answer: Answer<'a>) -> Self {
+        let Answer {
+            report,
+            wal_position,
+        } = answer;
+        let (state, name) = (election.input.state, &report.name);
+        let fitness = state.fitness(name, &wal_position.position);
+        let is_own = report.system_identifier == state.system_identifier;
+        Self {
+            report,
+            wal_position,
+            rank: Rank::of(election, answer),
+            diverged: is_own && matches!(fitness, Fitness::Diverged { .. }),
+            refused: refusal(state, answer, fitness),
+            is_complete: is_complete(election, answer),
+            excess_lag: excess_lag(election, answer),
+            drawback: drawback(election, answer),
+            failed_attempts: state.failed_attempts(name),
+            is_lossless_target: election.revoked.cause
+                == Cause::OperatorFailover {
+                    target: name.clone(),
+                    allow_data_loss: false,
+                },
+        }
+    }
+
+    pub(super) const fn is_eligible(&self) -> bool {
+        self.refused.is_none()
+    }
+
+    pub(super) const fn is_cut_off(&self) -> bool {
+        matches!(self.drawback, Some(Drawback::CutOff(_)))
+    }
+
+    /// How far its WAL goes.
+    pub(super) fn extent(&self) -> (TimelineId, Lsn) {
+        wal_extent(&self.wal_position.position)
     }
 }
 
-pub(super) fn candidates<'a>(
-    input: &Input<'_>,
-    reports: &'a Reports<'_>,
-    revoked: &Revoked,
-) -> Vec<Candidate<'a>> {
-    let answered =
-        current_answers(input, reports, revoked).map(|(report, wal_position)| Candidate {
-            report,
-            wal_position,
-            refused: rejection_reason(input, report, wal_position),
-            diverged: has_diverged(input, report, wal_position),
-            is_lossless_target: revoked.cause
-                == Cause::OperatorFailover {
-                    target: report.name.clone(),
-                    allow_data_loss: false,
-                },
-            is_same_site: is_same_site(input.state, &report.name),
-        });
-    let mut candidates: Vec<_> = answered.collect();
-    if input.state.paused && !revoked.cause.is_manual() {
-        reject_while_paused(input, revoked, &mut candidates);
+/// Judges each answer.
+pub(super) fn candidates<'a>(election: &Election<'a>) -> Vec<Candidate<'a>> {
+    let answers = election.answers.iter();
+    let mut candidates = Vec::from_iter(answers.map(|answer| Candidate::of(election, *answer)));
+    if election.input.state.paused && !election.revoked.cause.is_manual() {
+        reject_while_paused(election, &mut candidates);
     }
     candidates
 }
 
-/// The restore that this election is for, unless its operation has ended.
-pub(super) fn restore_in_progress<'a>(
-    input: &Input<'_>,
-    revoked: &'a Revoked,
-) -> Option<&'a Restore> {
-    let (Cause::Restore(attempt), (restore, true)) =
-        (&revoked.cause, input.state.operations.restore()?)
-    else {
-        return None;
-    };
-    (**attempt == restore.ending_at(attempt.timeline, attempt.lsn)).then_some(attempt)
+/// Why the member must not become primary, whichever others have answered.
+fn refusal(state: &ClusterState, answer: Answer<'_>, fitness: Fitness) -> Option<String> {
+    let Answer {
+        report,
+        wal_position,
+    } = answer;
+    if report.system_identifier != state.system_identifier {
+        return Some("its data belongs to a different cluster".to_owned());
+    }
+    match state.eligibility(report) {
+        // Reinstating a running primary needs no new WAL file.
+        _ if wal_position.is_running_primary() && !report.integrity.forbids_writes() => None,
+        Eligibility::Unfit(why) => Some(why),
+        _ if wal_position.former_primary => None,
+        Eligibility::Excluded(why) => Some(why.to_owned()),
+        Eligibility::Fit | Eligibility::Impaired(_) => match fitness {
+            Fitness::OnHistory => None,
+            // A standby cluster that has kept commits which its source lost is promoted with them.
+            Fitness::Diverged { .. } if is_leaving_source(state) => None,
+            Fitness::Diverged { at } => Some(format!(
+                "it diverged from the cluster's timeline history at {at}"
+            )),
+            Fitness::Unfit { why } => Some(why),
+        },
+    }
 }
 
-/// The members that have answered the current Revoke.
-pub(super) fn current_answers<'a>(
-    input: &Input<'_>,
-    reports: &'a Reports<'_>,
-    revoked: &Revoked,
-) -> impl Iterator<Item = (&'a MemberReport, &'a WalPosition)> {
-    let (epoch, index) = (input.state.epoch, revoked.index);
-    // Restored data lacks commits on purpose, so it takes part only in its own election (P2).
-    let is_restore = restore_in_progress(input, revoked).is_some();
-    let reports = reports
-        .all_fresh()
-        .filter(move |it| is_restore || !it.has_restored_data());
-    reports.filter_map(move |report| {
-        let position = report.wal_position.as_ref()?;
-        (position.epoch == epoch && position.index == index).then_some((report, position))
-    })
+/// The worst drawback of the member. An operator's choice has none.
+fn drawback(election: &Election<'_>, answer: Answer<'_>) -> Option<Drawback> {
+    let Answer {
+        report,
+        wal_position,
+    } = answer;
+    if election.is_requested(&report.name) {
+        return None;
+    }
+    if !wal_position.former_primary && election.input.state.is_failing_repeatedly(&report.name) {
+        return Some(Drawback::Failing);
+    }
+    let impairment = report
+        .impairment()
+        .filter(|_| !wal_position.is_running_primary());
+    cut_off::reason(election, report)
+        .map(Drawback::CutOff)
+        .or_else(|| impairment.map(Drawback::Impaired))
 }
 
 /// While the cluster is paused, only an operator can make another member primary. If the last named
 /// member never came to serve, the primary before it is eligible too, because it may have more WAL.
 /// If a third member has more than both, continuing automatically would lose that WAL.
-fn reject_while_paused(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) {
-    let Some(previous) = &revoked.previous else {
+fn reject_while_paused(election: &Election<'_>, candidates: &mut [Candidate<'_>]) {
+    let Some(previous) = &election.revoked.previous else {
         return;
     };
-    let served = input.state.last_primary.as_ref().map(|last| &last.node);
+    let served = election
+        .input
+        .state
+        .last_primary
+        .as_ref()
+        .map(|last| &last.node);
     let may_go_on =
         |c: &Candidate<'_>| [Some(&previous.node), served].contains(&Some(&c.report.name));
-    let data = |c: &Candidate<'_>| {
-        (
-            c.wal_position.position.timeline,
-            c.wal_position.position.end,
-        )
-    };
     let held = candidates
         .iter()
-        .filter(|c| c.refused.is_none() && !may_go_on(c));
-    let best = held.max_by_key(|c| data(c));
-    let best = best.map(|c| (data(c), c.report.name.clone()));
-    for candidate in candidates.iter_mut().filter(|c| c.refused.is_none()) {
+        .filter(|c| c.is_eligible() && !may_go_on(c));
+    let best = held.map(|c| (c.extent(), &c.report.name)).max();
+    for candidate in candidates.iter_mut().filter(|c| c.is_eligible()) {
         if !may_go_on(candidate) {
             candidate.refused = Some("the cluster is paused".to_owned());
-        } else if let Some((most, name)) = &best
+        } else if let Some((most, name)) = best
             && !candidate.wal_position.former_primary
-            && *most > data(candidate)
+            && most > candidate.extent()
         {
             candidate.refused = Some(format!(
                 "the cluster is paused and {name} has more data: promote it with `pgha-ctl failover --to {name}`"
             ));
         }
-    }
-}
-
-fn rejection_reason(
-    input: &Input<'_>,
-    report: &MemberReport,
-    position: &WalPosition,
-) -> Option<String> {
-    if report.system_identifier != input.state.system_identifier {
-        return Some("its data belongs to a different cluster".to_owned());
-    }
-    if position.former_primary {
-        return None;
-    }
-    let Some(member) = input.state.members.get(&report.name) else {
-        return Some("it is no longer a member".to_owned());
-    };
-    if let Some(why) = member.no_failover_reason() {
-        return Some(why.to_owned());
-    }
-    match input.state.fitness(&report.name, &position.position) {
-        Fitness::OnHistory => None,
-        // A standby cluster that has kept commits which its source lost is promoted with them.
-        Fitness::Diverged { .. } if is_leaving_source(input.state) => None,
-        Fitness::Diverged { at } => Some(format!(
-            "it diverged from the cluster's timeline history at {at}"
-        )),
-        Fitness::Unfit { why } => Some(why),
     }
 }
 
@@ -165,17 +183,4 @@ fn is_leaving_source(state: &ClusterState) -> bool {
             .journal
             .last()
             .is_some_and(|it| it.cause == Cause::ClusterPromoted)
-}
-
-fn is_same_site(state: &ClusterState, name: &MemberName) -> bool {
-    let site = |name| state.members.get(name).map(|member| &member.tags.site);
-    let last = state.last_primary.as_ref();
-    state.settings.failover_prefer == Preferred::Site
-        && last.is_some_and(|last| site(&last.node) == site(name))
-}
-
-fn has_diverged(input: &Input<'_>, report: &MemberReport, position: &WalPosition) -> bool {
-    let left = input.state.fitness(&report.name, &position.position);
-    report.system_identifier == input.state.system_identifier
-        && matches!(left, Fitness::Diverged { .. })
 }

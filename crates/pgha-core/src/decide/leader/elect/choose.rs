@@ -1,112 +1,179 @@
-//! Chooses the primary from the candidates.
+//! Chooses the primary from the candidates that have answered so far.
 
-use std::cmp::Reverse;
-
-use super::Wait;
-use super::candidate::{Candidate, Preference};
-use super::lag::{ExcessLag, excess_lag, is_complete};
-use crate::decide::Input;
-use crate::decide::leader::reports::Reports;
+use super::candidate::Candidate;
+use super::election::Election;
+use super::lag::ExcessLag;
+use super::rank::{QUICK_REDO_BYTES, restart_failed};
 use crate::journal::Cause;
 use crate::settings::OnPrimaryCrash;
-use crate::state::Revoked;
-use crate::{Lsn, MemberName, Reason, StartKind};
-
-/// Crash recovery of no more WAL than this is surely faster than a promotion.
-const QUICK_REDO_BYTES: u64 = 64 << 20;
+use crate::{MemberName, Reason};
 
 /// The most WAL that a preferred member may fetch while clients wait.
 const FETCH_BYTES_MAX: u64 = 16 << 20;
 
-pub(super) enum Choice<'a, 'b> {
-    Elect(&'b Candidate<'a>),
-    Wait,
+pub(super) enum Choice<'a> {
+    /// The WAL of further members cannot change this choice.
+    Final(&'a Candidate<'a>),
+    /// The best of those that have answered.
+    Best(&'a Candidate<'a>),
+    /// None of them may be promoted.
     Stuck(Reason, String),
 }
 
-pub(super) fn choose<'a, 'b>(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    candidates: &'b [Candidate<'a>],
-    Wait { waiting, returning }: Wait,
-) -> Choice<'a, 'b> {
-    let fit = || candidates.iter().filter(|c| c.refused.is_none());
-    if let Some(former) = fit().find(|c| c.wal_position.stopped_cleanly)
-        && revoked.requested_target().is_none()
-    {
-        return Choice::Elect(former);
-    }
-    match (&revoked.cause, revoked.requested_target()) {
-        (Cause::Switchover, target) => {
-            let complete = |c: &&Candidate<'_>| is_complete(input, reports, revoked, c);
-            let wanted = |c: &&Candidate<'_>| target.is_none_or(|t| *t == c.report.name);
-            let previous = revoked.previous.as_ref();
-            let slots = previous.and_then(|it| input.state.operations.required_slots(it.epoch));
-            let has_slots =
-                |c: &&Candidate<'_>| slots.is_none_or(|it| c.report.missing_slot(it).is_none());
-            let next = fit().filter(complete).filter(wanted).filter(has_slots);
-            if let Some(next) = next.max_by_key(|c| rank(input, revoked, c))
-                && (target.is_some() || !waiting)
-            {
-                return Choice::Elect(next);
-            }
-            // No replica has all WAL and slots, so the primary that stopped is re-elected.
-            if let Some(former) = fit().find(|c| c.wal_position.former_primary)
-                && !waiting
-            {
-                return Choice::Elect(former);
-            }
+impl<'a> Choice<'a> {
+    pub(super) const fn candidate(&self) -> Option<&'a Candidate<'a>> {
+        match self {
+            Self::Final(candidate) | Self::Best(candidate) => Some(candidate),
+            Self::Stuck(..) => None,
         }
-        (_, Some(target)) => {
+    }
+}
+
+pub(super) fn choose<'a>(election: &Election<'_>, candidates: &'a [Candidate<'a>]) -> Choice<'a> {
+    let revoked = election.revoked;
+    let former = candidates
+        .iter()
+        .find(|c| c.is_eligible() && c.wal_position.former_primary);
+    let choice = match (&revoked.cause, revoked.requested_target(), former) {
+        (_, None, Some(former)) if former.wal_position.stopped_cleanly => {
+            Some(Choice::Final(former))
+        }
+        // If no replica has all WAL and slots, the primary that stopped is re-elected.
+        (Cause::Switchover, ..) => {
+            after_switchover(election, candidates).or_else(|| former.map(Choice::Best))
+        }
+        // If the target cannot take over, the old epoch has ended all the same.
+        (_, Some(target), _) => {
             let named = candidates.iter().find(|c| c.report.name == *target);
-            if let Some(named) = named
-                && is_eligible_target(revoked, named)
-                && is_within_allowed_loss(input, reports, revoked, named)
-            {
-                return Choice::Elect(named);
-            }
-            // The target cannot take over. The old epoch has ended all the same, so another member
-            // has to become primary.
+            named
+                .filter(|named| is_acceptable_target(election, named))
+                .map(Choice::Final)
         }
-        (_, None) => {
-            if let Some(former) = fit().find(|c| is_former_preferred(input, revoked, c)) {
-                let others = fit().filter(|c| is_complete(input, reports, revoked, c));
-                let others = others.filter(|c| c.report.readiness <= former.report.readiness);
-                let other = others.max_by_key(|c| rank(input, revoked, c));
-                match choose_restart_or_promotion(input, former, other, waiting) {
-                    Some(chosen) => return Choice::Elect(chosen),
-                    None => return Choice::Wait,
-                }
-            }
+        (_, None, Some(former)) if is_former_preferred(election, former) => {
+            Some(restart_or_promotion(election, former, candidates))
         }
-    }
-    if waiting {
-        return Choice::Wait;
-    }
-    let Some(best) = best(input, revoked, candidates) else {
-        return no_candidate(candidates);
+        (_, None, _) => None,
     };
-    let lacks_something =
-        !best.wal_position.former_primary && !is_complete(input, reports, revoked, best);
-    if returning && lacks_something {
-        return Choice::Wait;
+    choice.unwrap_or_else(|| {
+        let Some(best) = best(candidates) else {
+            return no_candidate(candidates);
+        };
+        match (best.excess_lag, former) {
+            (None, _) => Choice::Best(best),
+            // The former primary has all WAL, whatever its other drawbacks.
+            (Some(_), Some(former)) => Choice::Best(former),
+            (Some(lag), None) => too_far_behind(election, &best.report.name, lag),
+        }
+    })
+}
+
+/// The highest-ranked eligible candidate.
+pub(super) fn best<'a>(
+    candidates: impl IntoIterator<Item = &'a Candidate<'a>>,
+) -> Option<&'a Candidate<'a>> {
+    let eligible = candidates.into_iter().filter(|c| c.is_eligible());
+    eligible.max_by_key(|c| c.rank)
+}
+
+fn after_switchover<'a>(
+    election: &Election<'_>,
+    candidates: &'a [Candidate<'a>],
+) -> Option<Choice<'a>> {
+    let (operations, revoked) = (&election.input.state.operations, election.revoked);
+    let slots = revoked
+        .previous
+        .as_ref()
+        .and_then(|previous| operations.required_slots(previous.epoch));
+    let mut ready = candidates.iter().filter(|c| {
+        c.is_complete && slots.is_none_or(|slots| c.report.missing_slot(slots).is_none())
+    });
+    match revoked.requested_target() {
+        Some(target) => ready
+            .find(|c| c.is_eligible() && c.report.name == *target)
+            .map(Choice::Final),
+        None => best(ready).map(Choice::Best),
     }
-    let Some(behind) = excess_lag(input, reports, revoked, best) else {
-        return Choice::Elect(best);
+}
+
+/// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction
+/// of a second, while a restart first flushes the whole data directory. A replica that lacks
+/// anything would lose it, and a restart loses nothing.
+fn restart_or_promotion<'a>(
+    election: &Election<'_>,
+    former: &'a Candidate<'a>,
+    candidates: &'a [Candidate<'a>],
+) -> Choice<'a> {
+    if former.wal_position.running
+        || !former.wal_position.end_is_exact
+        || election.input.state.settings.on_primary_crash != OnPrimaryCrash::Auto
+    {
+        return Choice::Final(former);
+    }
+    let is_as_good =
+        |c: &&Candidate<'_>| c.is_complete && c.report.readiness <= former.report.readiness;
+    best(candidates.iter().filter(is_as_good)).map_or(Choice::Best(former), Choice::Final)
+}
+
+/// Whether the target of a manual failover may be promoted. Diverged data may be all that is left,
+/// so an operator who accepts the loss may choose it. Data that cannot prove its timeline may not
+/// be chosen.
+fn is_acceptable_target(election: &Election<'_>, target: &Candidate<'_>) -> bool {
+    match election.accepts_loss_for(&target.report.name) {
+        true => {
+            target.is_eligible() || (target.diverged && target.report.promotion_blocker().is_none())
+        }
+        false => target.is_eligible() && target.excess_lag.is_none(),
+    }
+}
+
+fn is_former_preferred(election: &Election<'_>, former: &Candidate<'_>) -> bool {
+    if former.wal_position.running {
+        return true;
+    }
+    if former.report.shutting_down || restart_failed(election) {
+        return false;
+    }
+    match election.input.state.settings.on_primary_crash {
+        OnPrimaryCrash::Restart => true,
+        OnPrimaryCrash::Failover => false,
+        OnPrimaryCrash::Auto => former
+            .wal_position
+            .redo_bytes
+            .is_some_and(|bytes| bytes <= QUICK_REDO_BYTES),
+    }
+}
+
+/// The member that would outrank `chosen` given the same WAL, and that can fetch the rest quickly.
+pub(super) fn preferred<'a>(
+    election: &Election<'_>,
+    candidates: &'a [Candidate<'a>],
+    chosen: &Candidate<'_>,
+) -> Option<&'a Candidate<'a>> {
+    if chosen.wal_position.former_primary || election.revoked.requested_target().is_some() {
+        return None;
+    }
+    let most = &chosen.wal_position.position;
+    let may = |c: &&Candidate<'_>| {
+        let own = &c.wal_position.position;
+        let lacks = own.end.bytes_behind(most.end);
+        let is_close = own.timeline == most.timeline && (1..=FETCH_BYTES_MAX).contains(&lacks);
+        c.rank.preference > chosen.rank.preference
+            && c.is_eligible()
+            && !c.wal_position.former_primary
+            && is_close
     };
-    // The former primary has all WAL, whatever its other drawbacks.
-    if let Some(former) = fit().find(|c| c.wal_position.former_primary) {
-        return Choice::Elect(former);
-    }
-    let name = &best.report.name;
-    let reason = match behind {
+    let better = candidates.iter().filter(may);
+    better.max_by_key(|c| (c.rank.preference, c.rank))
+}
+
+fn too_far_behind<'a>(election: &Election<'_>, name: &MemberName, lag: ExcessLag) -> Choice<'a> {
+    let reason = match lag {
         ExcessLag::SyncGuarantee(_) => Reason::StandbysMissing,
         ExcessLag::TooFar { .. } | ExcessLag::BehindCutover { .. } | ExcessLag::Unknown => {
             Reason::LagTooHigh
         }
     };
-    let what = match behind {
+    let what = match lag {
         ExcessLag::SyncGuarantee(why) => {
             format!("{name} may be missing commits that synchronous standbys confirmed: {why}")
         }
@@ -120,7 +187,11 @@ pub(super) fn choose<'a, 'b>(
             "the best candidate {name} is missing {lag_bytes} bytes written before the major version cutover"
         ),
         ExcessLag::Unknown => {
-            let former = revoked.previous.as_ref().map_or("?", |p| p.node.as_str());
+            let former = election
+                .revoked
+                .previous
+                .as_ref()
+                .map_or("?", |p| p.node.as_str());
             format!(
                 "cannot determine how far {name} is behind, because no reachable quorum knows the \
                  last WAL position of {former}: start {former} or the unreachable voters"
@@ -131,96 +202,7 @@ pub(super) fn choose<'a, 'b>(
     Choice::Stuck(reason, format!("{what}; {hint}"))
 }
 
-/// The highest-ranked eligible candidate.
-pub(super) fn best<'a, 'b>(
-    input: &Input<'_>,
-    revoked: &Revoked,
-    candidates: &'b [Candidate<'a>],
-) -> Option<&'b Candidate<'a>> {
-    let fit = candidates.iter().filter(|c| c.refused.is_none());
-    fit.max_by_key(|c| rank(input, revoked, c))
-}
-
-/// The member that would outrank `chosen` given the same WAL, and that can fetch the rest quickly.
-pub(super) fn preferred<'a, 'b>(
-    input: &Input<'_>,
-    revoked: &Revoked,
-    candidates: &'b [Candidate<'a>],
-    chosen: &Candidate<'_>,
-) -> Option<&'b Candidate<'a>> {
-    if chosen.wal_position.former_primary || revoked.requested_target().is_some() {
-        return None;
-    }
-    let most = &chosen.wal_position.position;
-    let may = |c: &&Candidate<'_>| {
-        let own = &c.wal_position.position;
-        let lacks = own.end.bytes_behind(most.end);
-        let is_close = own.timeline == most.timeline && (1..=FETCH_BYTES_MAX).contains(&lacks);
-        c.preference() > chosen.preference()
-            && c.refused.is_none()
-            && !c.wal_position.former_primary
-            && is_close
-    };
-    let better = candidates.iter().filter(may);
-    better.max_by_key(|c| (c.preference(), rank(input, revoked, c)))
-}
-
-/// The `pgha-ctl` command for a forced failover, ready to paste.
-fn failover_command(name: &MemberName) -> String {
-    format!("`pgha-ctl failover --to {name} --allow-data-loss`")
-}
-
-/// The command that promotes the member with the most data among these. `None` where it would be
-/// refused for each of them.
-pub(super) fn lossy_failover_hint<'a>(
-    candidates: impl Iterator<Item = &'a Candidate<'a>>,
-) -> Option<String> {
-    let able = candidates.filter(|c| c.refused.is_none() || c.diverged);
-    let best = able.max_by_key(|c| (c.refused.is_none(), c.wal_position.position.end))?;
-    let command = failover_command(&best.report.name);
-    Some(format!("to fail over and accept data loss, run {command}"))
-}
-
-/// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction
-/// of a second, while a restart first flushes the whole data directory. A replica that lacks
-/// anything would lose it, and a restart loses nothing.
-fn choose_restart_or_promotion<'a, 'b>(
-    input: &Input<'_>,
-    former: &'b Candidate<'a>,
-    complete: Option<&'b Candidate<'a>>,
-    waiting: bool,
-) -> Option<&'b Candidate<'a>> {
-    let decided = former.wal_position.running
-        || !former.wal_position.end_is_exact
-        || input.state.settings.on_primary_crash != OnPrimaryCrash::Auto;
-    match complete {
-        _ if decided => Some(former),
-        Some(complete) => Some(complete),
-        None => (!waiting).then_some(former),
-    }
-}
-
-/// Whether the target of a manual failover may be promoted. Diverged data may be all that is left,
-/// so an operator who accepts the loss may choose it. Data that cannot prove its timeline may not
-/// be chosen.
-fn is_eligible_target(revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
-    let accepted = revoked.cause.accepts_loss_for() == Some(&candidate.report.name);
-    let can_write = candidate.report.promotion_blocker().is_none();
-    candidate.refused.is_none() || (accepted && candidate.diverged && can_write)
-}
-
-/// Whether the target of a manual failover loses no more than was allowed.
-fn is_within_allowed_loss(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    named: &Candidate<'_>,
-) -> bool {
-    let allowed = revoked.cause.accepts_loss_for() == Some(&named.report.name);
-    allowed || excess_lag(input, reports, revoked, named).is_none()
-}
-
-fn no_candidate<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
+fn no_candidate<'a>(candidates: &'a [Candidate<'a>]) -> Choice<'a> {
     let refusals: Vec<String> = candidates
         .iter()
         .filter_map(|c| Some(format!("{}: {}", c.report.name, c.refused.as_ref()?)))
@@ -238,90 +220,18 @@ fn no_candidate<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
     Choice::Stuck(Reason::NoCandidate, text)
 }
 
-fn is_former_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
-    if !candidate.wal_position.former_primary {
-        return false;
-    }
-    if candidate.wal_position.running {
-        return true;
-    }
-    if candidate.report.shutting_down || restart_failed(input, revoked) {
-        return false;
-    }
-    match input.state.settings.on_primary_crash {
-        OnPrimaryCrash::Restart => true,
-        OnPrimaryCrash::Failover => false,
-        OnPrimaryCrash::Auto => candidate
-            .wal_position
-            .redo_bytes
-            .is_some_and(|bytes| bytes <= QUICK_REDO_BYTES),
-    }
+/// The `pgha-ctl` command for a forced failover, ready to paste.
+fn failover_command(name: &MemberName) -> String {
+    format!("`pgha-ctl failover --to {name} --allow-data-loss`")
 }
 
-/// Whether a replica should replace a crashed primary that has more WAL. Synchronous standbys have
-/// every confirmed commit, so a long crash recovery would only save commits that were not confirmed.
-fn is_replica_preferred(input: &Input<'_>, revoked: &Revoked, former: &Candidate<'_>) -> bool {
-    let state = input.state;
-    match state.settings.on_primary_crash {
-        OnPrimaryCrash::Restart => false,
-        OnPrimaryCrash::Failover => state.data_members().count() > 1,
-        OnPrimaryCrash::Auto => {
-            let epoch = revoked.previous.as_ref().map(|it| it.epoch);
-            let entry = state.journal.iter().rfind(|it| Some(it.epoch) == epoch);
-            // Other clusters may rely on the restart for sessions that opt out of synchronous commit.
-            state.settings.sync_by_default
-                && state.guaranteed_sets().is_some()
-                && entry.is_some_and(|it| it.local_commits.is_none() && it.unconfirmed == 0)
-                && former.wal_position.redo_bytes > Some(QUICK_REDO_BYTES)
-        }
-    }
-}
-
-/// Whether the last restart did not come to serve. Then other members go first, if there are any.
-fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
-    let previous = revoked.previous.as_ref();
-    previous.is_some_and(|previous| previous.kind == StartKind::Restart && !previous.opened)
-        && input.state.data_members().count() > 1
-}
-
-/// Ranks by timeline, then end of WAL, then [`Preference`] and priority, then name. A timeline
-/// that is not known to have opened may still have served, and its writes are newer however far an
-/// older timeline extends. Where [`is_replica_preferred`], or if the fenced primary has just
-/// failed to start, a replica within the lag limit outranks it. A former primary that runs as a
-/// replica again ranks after others with as much data.
-fn rank(
-    input: &Input<'_>,
-    revoked: &Revoked,
-    candidate: &Candidate<'_>,
-) -> (
-    bool,
-    crate::TimelineId,
-    Lsn,
-    bool,
-    Preference,
-    u32,
-    Reverse<MemberName>,
-) {
-    let position = &candidate.wal_position.position;
-    let name = candidate.report.name.clone();
-    let priority = input
-        .state
-        .members
-        .get(&name)
-        .map_or(0, |member| member.priority);
-    let replica_preferred = is_replica_preferred(input, revoked, candidate);
-    let stays = candidate.wal_position.former_primary
-        && (replica_preferred || restart_failed(input, revoked));
-    // The former primary may be running as a replica again before the others have reported.
-    let was_primary = revoked.previous.as_ref().is_some_and(|p| p.node == name);
-    let comes_back = (replica_preferred || revoked.cause == Cause::Switchover) && was_primary;
-    (
-        !stays,
-        position.timeline,
-        position.end,
-        !comes_back,
-        candidate.preference(),
-        priority,
-        Reverse(name),
-    )
+/// The command that promotes the member with the most data among these. `None` where it would be
+/// refused for each of them.
+pub(super) fn lossy_failover_hint<'a>(
+    candidates: impl Iterator<Item = &'a Candidate<'a>>,
+) -> Option<String> {
+    let able = candidates.filter(|c| c.is_eligible() || c.diverged);
+    let best = able.max_by_key(|c| (c.is_eligible(), c.wal_position.position.end))?;
+    let command = failover_command(&best.report.name);
+    Some(format!("to fail over and accept data loss, run {command}"))
 }

@@ -1,37 +1,15 @@
-//! Passes over the members that could not commit as primary, because of their links (P22).
+//! Finds the members that could not commit as primary, because of their links (P22).
 
-use super::candidate::Candidate;
-use crate::decide::Input;
+use super::election::Election;
 use crate::decide::leader::reports::Reports;
 use crate::decide::timers::RECONNECT_MARGIN;
 use crate::journal::Cause;
 use crate::report::{MemberReport, Port, Role};
 use crate::{ClusterState, MemberName};
 
-/// Rejects those members. Returns false if there is none.
-pub(super) fn reject(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    target: Option<&MemberName>,
-    candidates: &mut [Candidate<'_>],
-) -> bool {
-    let mut has_rejected = false;
-    for candidate in candidates
-        .iter_mut()
-        .filter(|it| it.refused.is_none() && target != Some(&it.report.name))
-    {
-        candidate.refused = reason(input, reports, candidate.report).map(str::to_owned);
-        has_rejected |= candidate.refused.is_some();
-    }
-    has_rejected
-}
-
 /// Why the member of `report` could not commit as primary.
-pub(super) fn reason(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    report: &MemberReport,
-) -> Option<&'static str> {
+pub(super) fn reason(election: &Election<'_>, report: &MemberReport) -> Option<&'static str> {
+    let Election { input, reports, .. } = *election;
     let (name, links) = (&report.name, &report.links);
     let contacts = input
         .peers

@@ -1,13 +1,12 @@
 //! The entry that names the primary, with its evidence.
 
 use super::candidate::Candidate;
+use super::election::Election;
 use super::lag::{known_end, shared_lsn};
 use crate::command::Primary;
 use crate::decide::Input;
 use crate::decide::input::step;
-use crate::decide::leader::reports::Reports;
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
-use crate::state::Revoked;
 use crate::{StartKind, TimelineId};
 
 /// Timeline ids skipped when a standby cluster is promoted. The former source can fail over this
@@ -15,13 +14,11 @@ use crate::{StartKind, TimelineId};
 const TIMELINE_GAP: u32 = 30;
 
 pub(super) fn entry(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
+    election: &Election<'_>,
     candidates: &[Candidate<'_>],
     chosen: &Candidate<'_>,
 ) -> Primary {
-    let position = chosen.wal_position;
+    let (input, position) = (election.input, chosen.wal_position);
     let own = position.position.timeline;
     let kind = match (position.former_primary, position.running) {
         (true, true) => StartKind::Reinstatement,
@@ -30,14 +27,14 @@ pub(super) fn entry(
     };
     let promoted = kind == StartKind::Promotion;
     let end = position.position.end;
-    let known_end = known_end(reports, revoked).lsn;
+    let known_end = known_end(election).lsn;
     let lost = LostRange {
-        from: shared_lsn(input, revoked, &position.position),
+        from: shared_lsn(election, &position.position),
         to: known_end,
         is_final: false,
     };
     // A loss that an operator has accepted is not counted again in the next election.
-    let accepted = revoked.cause.accepts_loss_for() == Some(&chosen.report.name);
+    let accepted = election.accepts_loss_for(&chosen.report.name);
     let late_opening = chosen
         .report
         .opened
@@ -49,7 +46,7 @@ pub(super) fn entry(
         nonce: chosen.report.nonce,
         kind,
         timeline: if promoted {
-            next_timeline(input, reports, revoked)
+            next_timeline(election)
         } else {
             own
         },
@@ -63,14 +60,17 @@ pub(super) fn entry(
         lost: (promoted && lost.bytes() > 0).then_some(lost),
         steps: steps(input),
         late_opening: late_opening.map(Box::new),
-        has_all_wal: lost.bytes() == 0 && is_end_exact(reports, revoked, candidates),
+        has_all_wal: lost.bytes() == 0 && is_end_exact(election),
     }
 }
 
 /// Whether the previous primary has stopped and has reported where its WAL ends.
-fn is_end_exact(reports: &Reports<'_>, revoked: &Revoked, candidates: &[Candidate<'_>]) -> bool {
+fn is_end_exact(election: &Election<'_>) -> bool {
+    let Election {
+        reports, revoked, ..
+    } = *election;
     let released = (revoked.previous.as_ref()).and_then(|it| reports.released(it.epoch));
-    let mut positions = candidates.iter().map(|candidate| candidate.wal_position);
+    let mut positions = election.answers.iter().map(|answer| answer.wal_position);
     released.is_some_and(|note| note.shutdown_lsn.is_some())
         || positions.any(|it| it.former_primary && !it.running && it.end_is_exact)
 }
@@ -78,7 +78,13 @@ fn is_end_exact(reports: &Reports<'_>, revoked: &Revoked, candidates: &[Candidat
 /// The timeline for the promotion. A former source may return unaware of it, and keep counting from
 /// the same id. With a shared id, `pg_rewind` would find nothing to rewind, and all its data would
 /// have to be re-cloned.
-fn next_timeline(input: &Input<'_>, reports: &Reports<'_>, revoked: &Revoked) -> TimelineId {
+fn next_timeline(election: &Election<'_>) -> TimelineId {
+    let Election {
+        input,
+        reports,
+        revoked,
+        ..
+    } = *election;
     let next = input.state.lineage.next_timeline(reports.timelines());
     match revoked.cause {
         Cause::ClusterPromoted => TimelineId(next.0.saturating_add(TIMELINE_GAP)),

@@ -3,107 +3,118 @@
 //! the operator's choice.
 
 use super::candidate::Candidate;
-use crate::decide::leader::reports::Reports;
+use super::choose::{Choice, best, preferred};
+use super::election::Election;
+use crate::Mono;
 use crate::decide::member::fetch::{
     FETCH_TIMEOUT, describe_fetch, may_stream, reported, wal_extent,
 };
 use crate::decide::{Action, Decision, Input};
 use crate::lineage::Position;
 use crate::report::{Fetch, Port};
-use crate::state::Revoked;
 
-/// Asks `chosen` to fetch WAL that only an unsuitable member has. `is_stuck` means that the
-/// election cannot proceed without it. Returns `None` if there is nothing to fetch or the fetch
-/// timed out.
+/// Requests a WAL fetch if the election needs one before it acts on `choice`. Returns its
+/// description while it lasts.
 pub(super) fn request(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
+    election: &Election<'_>,
     candidates: &[Candidate<'_>],
-    chosen: Option<&Candidate<'_>>,
-    is_stuck: bool,
+    choice: &Choice<'_>,
     decision: &mut Decision,
 ) -> Option<String> {
-    if chosen.is_some_and(|chosen| chosen.wal_position.former_primary) {
+    let Election {
+        input,
+        reports,
+        revoked,
+        ..
+    } = *election;
+    let is_stuck = matches!(choice, Choice::Stuck(..));
+    let source = |member| source(election, candidates, member, is_stuck);
+    // An operator's target is passed over only if it cannot get the WAL that it lacks.
+    let target = candidates.iter().find(|c| {
+        c.is_lossless_target && c.is_eligible() && is_open(election) && source(c).is_some()
+    });
+    let next = target.or_else(|| match choice.candidate() {
+        Some(chosen) => preferred(election, candidates, chosen).or(Some(chosen)),
+        None => best(candidates),
+    });
+    if next.is_some_and(|next| next.wal_position.former_primary) {
         return None;
     }
-    let requested = input.local.leader.fetch.as_ref();
-    let requested = requested.filter(|(fetch, _)| fetch.index == revoked.index);
-    let is_active = |fetch: &Fetch| reports.fresh(&fetch.member).is_some();
-    if let Some((fetch, at)) = requested.filter(|(fetch, _)| is_active(fetch)) {
-        let until = *at + FETCH_TIMEOUT + input.local.host.latency * 2;
-        if input.now < until {
+    if let Some((fetch, at)) =
+        requested(election).filter(|(fetch, _)| reports.fresh(&fetch.member).is_some())
+    {
+        let timeout = FETCH_TIMEOUT + input.local.host.latency * 2;
+        if input.now < *at + timeout {
+            // The member withdraws its answer while it fetches.
             let member = candidates.iter().find(|c| c.report.name == fetch.member);
-            if member.is_none_or(|member| source(input, candidates, member, is_stuck).is_some()) {
-                decision.wake(input.now, until);
-                return Some(describe_fetch(fetch));
-            }
-            return None;
+            decision.wake(input.now, *at + timeout);
+            return member
+                .is_none_or(|member| source(member).is_some())
+                .then(|| describe_fetch(fetch));
         }
-        let again = until + FETCH_TIMEOUT + input.local.host.latency * 2;
+        let again = *at + timeout * 2;
         decision.wake(input.now, again);
         if !is_stuck || input.now < again {
             return None;
         }
     }
-    let chosen = chosen?;
-    let source = source(input, candidates, chosen, is_stuck)?;
     let fetch = Fetch {
         index: revoked.index,
-        member: chosen.report.name.clone(),
-        from: source.report.name.clone(),
+        member: next?.report.name.clone(),
+        from: source(next?)?.report.name.clone(),
     };
     let text = describe_fetch(&fetch);
     decision.act(Action::RequestFetch(fetch));
     Some(text)
 }
 
-/// Whether `candidate` lacks WAL that it can fetch, and no fetch of this election has timed out.
-pub(super) fn is_possible(
-    input: &Input<'_>,
-    revoked: &Revoked,
-    candidates: &[Candidate<'_>],
-    candidate: &Candidate<'_>,
-) -> bool {
-    let was_tried = input
-        .local
-        .leader
-        .fetch
-        .as_ref()
-        .is_some_and(|(fetch, _)| fetch.index == revoked.index);
-    (!was_tried || reported(input).is_some())
-        && source(input, candidates, candidate, false).is_some()
+/// The last fetch of this election, and when it was requested.
+fn requested<'a>(election: &Election<'a>) -> Option<&'a (Fetch, Mono)> {
+    let last = election.input.local.leader.fetch.as_ref();
+    last.filter(|(fetch, _)| fetch.index == election.revoked.index)
 }
 
-/// The ineligible or less preferred member with the most WAL, if it has more than `candidate` and
-/// `candidate` can stream from it.
-fn source<'a, 'b>(
-    input: &Input<'_>,
-    candidates: &'b [Candidate<'a>],
-    candidate: &Candidate<'_>,
+/// Whether no fetch of this election has timed out.
+pub(super) fn is_open(election: &Election<'_>) -> bool {
+    requested(election).is_none() || reported(election.input).is_some()
+}
+
+/// The ineligible or less preferred member with the most WAL, if `member` can stream from it.
+/// `is_stuck` means that the election cannot proceed without that WAL.
+fn source<'a>(
+    election: &Election<'_>,
+    candidates: &'a [Candidate<'a>],
+    member: &Candidate<'_>,
     is_stuck: bool,
-) -> Option<&'b Candidate<'a>> {
-    let own = &candidate.wal_position.position;
+) -> Option<&'a Candidate<'a>> {
+    let own = &member.wal_position.position;
     let may_serve = |other: &&Candidate<'_>| {
-        let other_position = other.wal_position;
-        let position = &other_position.position;
-        (other.refused.is_some()
-            || candidate.is_lossless_target
-            || candidate.preference() > other.preference())
-            && other_position.running
-            && !candidate
-                .report
-                .cannot_connect(&other.report.name, Port::Postgres)
-            && !other_position.former_primary
-            && wal_extent(position) > wal_extent(own)
-            && may_stream(input, own, &other.report.name, position)
-            && (is_stuck || is_worth_fetching(input, own, position))
+        let yields = !other.is_eligible()
+            || member.is_lossless_target
+            || member.rank.preference > other.rank.preference;
+        yields
+            && can_stream(election, member, other)
+            && (is_stuck || is_worth_fetching(election.input, own, &other.wal_position.position))
     };
-    if candidate.wal_position.former_primary || !candidate.wal_position.running {
-        return None;
-    }
-    let able = candidates.iter().filter(may_serve);
-    able.max_by_key(|other| wal_extent(&other.wal_position.position))
+    candidates
+        .iter()
+        .filter(may_serve)
+        .max_by_key(|other| other.extent())
+}
+
+/// Whether `source` has more WAL than `member`, and can send it.
+pub(super) fn can_stream(
+    election: &Election<'_>,
+    member: &Candidate<'_>,
+    source: &Candidate<'_>,
+) -> bool {
+    let is_standby = |c: &Candidate<'_>| c.wal_position.running && !c.wal_position.former_primary;
+    let (own, name) = (&member.wal_position.position, &source.report.name);
+    is_standby(member)
+        && is_standby(source)
+        && source.extent() > member.extent()
+        && !member.report.cannot_connect(name, Port::Postgres)
+        && may_stream(election.input, own, name, &source.wal_position.position)
 }
 
 /// An interrupted promotion has no commits after its timeline switch. Fetching only that part would

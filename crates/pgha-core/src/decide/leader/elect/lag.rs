@@ -1,8 +1,6 @@
 //! How much of the old primary's WAL a candidate lacks.
 
-use super::candidate::{Candidate, current_answers};
-use crate::decide::Input;
-use crate::decide::leader::reports::Reports;
+use super::election::{Answer, Election};
 use crate::lineage::Position;
 use crate::report::{MemberReport, WalPosition};
 use crate::state::{Fitness, PrimaryRecord, Revoked};
@@ -32,28 +30,19 @@ pub(super) struct KnownEnd {
 }
 
 /// Whether a replica has all WAL that the old primary is known to have written.
-pub(super) fn is_complete(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    candidate: &Candidate<'_>,
-) -> bool {
-    let known = known_end(reports, revoked);
+pub(super) fn is_complete(election: &Election<'_>, candidate: Answer<'_>) -> bool {
+    let known = known_end(election);
     !candidate.wal_position.former_primary
         && known.is_certain
-        && sync_violation(input, reports, revoked, candidate).is_none()
-        && shared_lsn(input, revoked, &candidate.wal_position.position) >= known.lsn
+        && sync_violation(election, candidate).is_none()
+        && shared_lsn(election, &candidate.wal_position.position) >= known.lsn
 }
 
 /// Why a candidate may not be promoted automatically, measured against what a quorum of voters
 /// knows (P3). If the voters have forgotten that position, the loss is unknown rather than zero.
 /// Otherwise, after a power loss on all nodes, a replica that lags by days would count as complete.
-pub(super) fn excess_lag(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    candidate: &Candidate<'_>,
-) -> Option<ExcessLag> {
+pub(super) fn excess_lag(election: &Election<'_>, candidate: Answer<'_>) -> Option<ExcessLag> {
+    let Election { input, revoked, .. } = *election;
     if candidate.wal_position.former_primary {
         return None;
     }
@@ -68,15 +57,14 @@ pub(super) fn excess_lag(
     }
     if input.state.guaranteed_sets().is_some() {
         // What no standby confirmed was not acknowledged either, however much that is.
-        return sync_violation(input, reports, revoked, candidate).map(ExcessLag::SyncGuarantee);
+        return sync_violation(election, candidate).map(ExcessLag::SyncGuarantee);
     }
-    let known = known_end(reports, revoked);
+    let known = known_end(election);
     if !known.is_certain {
         return Some(ExcessLag::Unknown);
     }
     let limit_bytes = input.state.settings.max_lag_on_failover;
-    let lag_bytes =
-        shared_lsn(input, revoked, &candidate.wal_position.position).bytes_behind(known.lsn);
+    let lag_bytes = shared_lsn(election, &candidate.wal_position.position).bytes_behind(known.lsn);
     (lag_bytes > limit_bytes).then_some(ExcessLag::TooFar {
         lag_bytes,
         limit_bytes,
@@ -84,17 +72,15 @@ pub(super) fn excess_lag(
 }
 
 /// Why the candidate may lack a commit that synchronous standbys confirmed (P2).
-fn sync_violation(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    candidate: &Candidate<'_>,
-) -> Option<PromotionRefused> {
-    let refusal = refusal_by(input, reports, revoked, candidate, |_| true)?;
+fn sync_violation(election: &Election<'_>, candidate: Answer<'_>) -> Option<PromotionRefused> {
+    let Election {
+        reports, revoked, ..
+    } = *election;
+    let refusal = refusal_by(election, candidate, |_| true)?;
     // A member that is further ahead may be out of reach. The rule holds for any subset of the
     // answers, because the others might have been lost.
     let own = &candidate.wal_position.position;
-    refusal_by(input, reports, revoked, candidate, |it| {
+    refusal_by(election, candidate, |it| {
         (it.timeline, it.end) <= (own.timeline, own.end)
     })?;
     // A primary whose Raft store hangs cannot answer, but its release has the end of its WAL.
@@ -103,21 +89,23 @@ fn sync_violation(
         .as_ref()
         .filter(|it| it.opened && revoked.cause.is_blocked_commits());
     let end = previous.and_then(|it| reports.released(it.epoch)?.shutdown_lsn);
-    end.is_none_or(|end| shared_lsn(input, revoked, own) < end)
+    end.is_none_or(|end| shared_lsn(election, own) < end)
         .then_some(refusal)
 }
 
 /// Applies the rule of P2 to the answers whose position `counts`.
 fn refusal_by(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    revoked: &Revoked,
-    candidate: &Candidate<'_>,
+    election: &Election<'_>,
+    candidate: Answer<'_>,
     counts: impl Fn(&Position) -> bool,
 ) -> Option<PromotionRefused> {
+    let Election { input, revoked, .. } = *election;
     let in_force = input.state.guaranteed_sets()?;
     let lineage = &input.state.lineage;
-    let answers: Vec<_> = current_answers(input, reports, revoked)
+    let answers: Vec<_> = election
+        .answers
+        .iter()
+        .map(|answer| (answer.report, answer.wal_position))
         .filter(|(_, answer)| counts(&answer.position))
         .filter(|(report, _)| report.system_identifier == input.state.system_identifier)
         .map(|(report, position)| match position.former_primary {
@@ -157,7 +145,7 @@ fn refusal_by(
             member: report.name.clone(),
             end,
             has_promotion_point: fork
-                .is_some_and(|it| shared_lsn(input, revoked, &answer.position) >= it.fork_lsn),
+                .is_some_and(|it| shared_lsn(election, &answer.position) >= it.fork_lsn),
             former_primary,
         })
     };
@@ -181,18 +169,28 @@ fn is_complete_former_primary(
 
 /// The LSN up to which the data matches the old primary's. If an operator chose another history, or
 /// a promotion was abandoned, the two may have diverged long before the end of either.
-pub(super) fn shared_lsn(input: &Input<'_>, revoked: &Revoked, position: &Position) -> Lsn {
-    match &revoked.previous {
-        Some(previous) => input.state.lineage.shared_lsn(position, previous.timeline),
+pub(super) fn shared_lsn(election: &Election<'_>, position: &Position) -> Lsn {
+    match &election.revoked.previous {
+        Some(previous) => election
+            .input
+            .state
+            .lineage
+            .shared_lsn(position, previous.timeline),
         None => position.end,
     }
 }
 
 /// The end of the old primary's WAL, as far as the reachable members know it.
-pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
+pub(super) fn known_end(election: &Election<'_>) -> KnownEnd {
+    let Election {
+        input,
+        reports,
+        revoked,
+        ..
+    } = *election;
     let Some(previous) = &revoked.previous else {
         return KnownEnd {
-            lsn: reports.input.state.cutover_end.unwrap_or(Lsn::ZERO),
+            lsn: input.state.cutover_end.unwrap_or(Lsn::ZERO),
             is_certain: true,
         };
     };
