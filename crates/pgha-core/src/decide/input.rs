@@ -12,7 +12,7 @@ use crate::lineage::Position;
 use crate::report::{MemberReport, Offer};
 use crate::state::{Fitness, PrimaryRecord};
 use crate::takeover::Replicas;
-use crate::{ClusterState, ForkId, Level, MemberKind, MemberName, Mono, Nonce};
+use crate::{ClusterState, ForkId, Level, MemberKind, MemberName, Mono, Nonce, Reason};
 
 /// A member that has been silent for this long counts as dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -89,6 +89,16 @@ impl<'a> Input<'a> {
         let timing = self.state.settings.lease();
         let delay = timing.failover_after() - timing.silent_after();
         self.local.grant.silent_at.map(|at| at + delay)
+    }
+
+    /// The primary's report, while it is reachable and serving. If the primary may be gone, the local
+    /// data is left untouched, because it may be the last copy.
+    pub(super) fn primary_report(&self) -> Option<&'a MemberReport> {
+        let record = self.state.primary()?;
+        self.fresh(&record.node).filter(|report| {
+            // A primary that waits for standbys cannot serve until they connect.
+            report.reason == Some(Reason::AwaitsStandbys) || report.gate_open == Some(record.epoch)
+        })
     }
 
     /// The replicas that could replace this member as the primary of `record`.

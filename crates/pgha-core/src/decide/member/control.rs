@@ -39,6 +39,12 @@ pub(super) fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     decision.act(Action::Stop(mode));
 }
 
+/// Stops a standby, and reports why.
+pub(super) fn stop_for(input: &Input<'_>, mode: StopMode, why: Reason, decision: &mut Decision) {
+    stop(input, mode, decision);
+    decision.set_state(Role::None, MemberState::Stopping, why);
+}
+
 /// Begins a job, unless one is running or the same one failed recently. A `DetachAndReadEnd` must
 /// not wait, and cancels any other job.
 pub(super) fn begin_job(input: &Input<'_>, kind: JobKind, decision: &mut Decision) {

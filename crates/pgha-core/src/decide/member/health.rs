@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use super::control::stop;
 use super::handover;
 use crate::decide::timers::LATE_AFTER;
-use crate::decide::{Action, Decision, Input, StopMode, Tree};
+use crate::decide::{Action, Decision, Input, Tree};
 use crate::health::HealthReport;
-use crate::report::{MemberReport, MemberState, Role};
+use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::text::human_bytes;
 use crate::{Epoch, Reason, StartKind};
@@ -17,9 +16,6 @@ const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a restart in place may go without progress, if a replica could take over instead. A
 /// restart loses nothing, so it gets more time than a promotion.
 const RESTART_STALL_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The time between two restarts of a replica for failing logins.
-const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
 
 /// How long the primary of `record` may go without progress before it has opened.
 pub(in crate::decide) const fn stall_timeout(record: &PrimaryRecord) -> Duration {
@@ -39,35 +35,6 @@ pub(super) fn wait_for_disk(input: &Input<'_>, decision: &mut Decision) -> bool 
         decision.act(Action::DropLease);
     }
     decision.set_state(Role::None, MemberState::Stopped, Reason::Hung);
-    true
-}
-
-/// Restarts a replica whose logins fail. Replicas go one at a time, by name, and wait while another
-/// one is not streaming: if a restart does not help, it takes away only one. Returns true while
-/// PostgreSQL is being stopped.
-pub(super) fn restart_replica(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> bool {
-    let local = input.local;
-    let allows_restart = |report: &MemberReport| match report.health.logins_fail {
-        _ if report.name == record.node || report.role == Role::Witness => true,
-        true => report.name > input.me.name && report.upstream.is_some(),
-        false => report.state == MemberState::Streaming,
-    };
-    let last = local.faults.restarted_for_logins;
-    let is_due = local.health.login_problem().is_some()
-        && input.raft.quorum
-        && !input.state.paused
-        && local.run.probe.is_some()
-        && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
-        && input.live_reports().all(allows_restart);
-    if !is_due && !(local.run.stopping.is_some() && local.faults.down_for_logins) {
-        return false;
-    }
-    stop(input, StopMode::Fast, decision);
-    decision.set_state(Role::None, MemberState::Stopping, Reason::Hung);
     true
 }
 

@@ -2,11 +2,10 @@
 
 use super::control::stop;
 use super::drain::{stop_when_drained, wait_for_other_shutdowns, wait_for_proxies};
-use crate::decide::timers::CATCH_UP_TIMEOUT;
 use crate::decide::{Action, Data, Decision, Input, Job, JobKind, StopMode, Tree};
 use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
-use crate::{Mono, Phase, Reason};
+use crate::{Phase, Reason};
 
 /// Accepts what an operation asks of this member, and gives up what none asks for any more.
 pub(super) fn take_requests(input: &Input<'_>, decision: &mut Decision) {
@@ -102,25 +101,6 @@ pub(super) fn restart_if_requested(input: &Input<'_>, decision: &mut Decision) -
         decision.set_state(Role::None, MemberState::Stopping, Reason::RestartOrdered);
     }
     requested
-}
-
-/// Restarts a standby whose binary was replaced and that has not streamed since `detached`. Each
-/// new WAL receiver loads the new `libpqwalreceiver.so`, which the old server may refuse. Returns
-/// true while it stops.
-pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut Decision) -> bool {
-    if !input.local.run.binary_replaced || !input.raft.quorum || input.state.paused {
-        return false;
-    }
-    let due = detached + CATCH_UP_TIMEOUT + input.local.host.latency;
-    decision.wake(input.now, due);
-    if input.now < due {
-        return false;
-    }
-    stop(input, StopMode::Fast, decision);
-    decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
-    decision.why.detail =
-        Some("restarting because the PostgreSQL binaries were replaced".to_owned());
-    true
 }
 
 /// Returns true if a PostgreSQL that pgha did not stop must stay down. While the cluster is paused,

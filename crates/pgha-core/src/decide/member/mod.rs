@@ -14,7 +14,7 @@ pub(super) mod divergence;
 pub(super) mod drain;
 pub(super) mod fencing;
 pub(super) mod fetch;
-mod follow;
+pub(super) mod follow;
 pub(super) mod handover;
 pub(super) mod health;
 pub(super) mod links;
@@ -23,13 +23,13 @@ mod preparation;
 mod primary;
 mod repair;
 mod replay_conflict;
+mod restart;
 mod restore;
 mod revoked;
 pub(super) mod serving;
 pub(super) mod shadows;
 pub(super) mod slot_copies;
 mod slots;
-pub(super) mod standby_cluster;
 mod step_down;
 pub(super) mod synchronous;
 mod verified_stream;
@@ -38,6 +38,7 @@ pub(super) mod wal_position;
 use super::{Action, Decision, Input, Tree};
 use crate::report::{MemberState, Role};
 use crate::{MemberKind, Phase, Reason};
+use follow::origin::Origin;
 
 pub(super) fn decide(input: &Input<'_>, decision: &mut Decision) {
     if input.state.epoch > input.local.epochs.adopted {
@@ -83,7 +84,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
             primary::bootstrap(input, node, adopted.as_ref(), decision);
         }
         Phase::Revoked(revoked) => match &input.state.source {
-            Some(source) => standby_cluster::follow(input, source, decision),
+            Some(source) => follow::follow(input, Origin::Source(source), decision),
             None => revoked::reconcile(input, revoked, decision),
         },
         Phase::Primary(record) if input.is_mine(record) => {
@@ -92,6 +93,6 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
         Phase::Primary(record) if record.node == input.me.name => {
             revoked::prepare_for_revoke(input, decision);
         }
-        Phase::Primary(record) => follow::follow(input, record, decision),
+        Phase::Primary(record) => follow::follow(input, Origin::Primary(record), decision),
     }
 }

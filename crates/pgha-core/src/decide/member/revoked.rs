@@ -1,20 +1,17 @@
 //! A member's part in a failover: stop the WAL receiver, then report the end of WAL.
 
-use std::time::Duration;
-
-use super::control::{begin_job, start_standby, stop};
+use super::control::{begin_job, start_standby};
 use super::data::refuse_data;
 use super::maintenance::leave_stopped_while_paused;
+use super::restart::Restart;
 use super::wal_position::served_record;
 use super::{delay, fetch};
 use crate::Reason;
 use crate::decide::timers::{ELECTION_TIMEOUT, POLL_INTERVAL};
-use crate::decide::{Action, Data, Decision, Input, JobKind, StopMode, Tree};
+use crate::decide::{Action, Data, Decision, Input, JobKind, Tree};
 use crate::report::{MemberState, Role};
 use crate::state::{Fitness, Revoked};
 
-/// How long a WAL receiver may take to exit. Killing it costs a crash recovery.
-const RECEIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLAY_HELD: &str = "waiting to replay received WAL, which may contain a newer timeline: \
     replay is blocked by a read-only session or by recovery_min_apply_delay";
 
@@ -80,8 +77,8 @@ pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
         if !input.local.last_run.lineage_checked && delay::is_waiting(input) {
             return;
         }
-        if restart_with_higher_settings(input, decision)
-            || restart_to_detach(input, decision)
+        if Restart::SettingsTooLow.run(input, decision)
+            || Restart::StuckReceiver.run(input, decision)
             || wait_for_replay(input, decision)
         {
             return;
@@ -89,54 +86,6 @@ pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
         return begin_job(input, JobKind::DetachAndReadEnd, decision);
     }
     drop_slots_if_diverged(input, decision);
-}
-
-/// Stops a standby whose settings are too low, so that it restarts with higher ones. Otherwise
-/// replay never finishes, and it could neither follow nor be promoted. Without a quorum it needs
-/// neither, and keeps serving reads.
-pub(super) fn restart_with_higher_settings(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let probe = input.local.run.probe.as_ref();
-    // A paused cluster must not restart PostgreSQL automatically.
-    let may = input.raft.quorum && !input.state.paused;
-    let starts = may && probe.is_some_and(|probe| probe.settings_too_low);
-    if starts {
-        stop(input, StopMode::Fast, decision);
-        decision.set_state(Role::None, MemberState::Stopping, Reason::SettingsTooLow);
-    }
-    starts
-}
-
-/// Stops a standby that has repeatedly failed to detach from its primary. PostgreSQL starts without
-/// a WAL receiver, whatever kept the old one running, so one restart is enough. The member reports
-/// no position until the guard has confirmed the exit and the data was read again (P4).
-pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> bool {
-    const TRIES_MIN: u32 = 2;
-    let Tree::Standby { since, .. } = input.local.tree else {
-        return false;
-    };
-    // A standby that is not consistent yet would have to repeat its replay.
-    let follows = input.local.run.upstream.is_some() && input.local.run.probe.is_some();
-    let may = input.raft.quorum && !input.state.paused;
-    let failed = input.local.faults.job.as_ref().filter(|failure| {
-        failure.kind == JobKind::DetachAndReadEnd
-            && failure.count >= TRIES_MIN
-            && failure.at > since
-    });
-    let Some(failure) = failed.filter(|_| may && input.local.job.is_none()) else {
-        return false;
-    };
-    let health = &input.local.health;
-    let kill_at = |since| health.wait_start(since) + health.with_flushes(RECEIVER_EXIT_TIMEOUT);
-    let mode = match input.local.run.receiver_stuck_since {
-        // A shutdown would wait for the receiver, and PostgreSQL does not survive its kill.
-        Some(since) if failure.at >= kill_at(since) => StopMode::Kill,
-        None if follows => StopMode::Fast,
-        Some(_) | None => return false,
-    };
-    stop(input, mode, decision);
-    decision.set_state(Role::None, MemberState::Stopping, Reason::JobFailed);
-    decision.why.detail = Some(failure.detail.clone());
-    true
 }
 
 /// Returns true, and schedules the next check, if a recent inspection found unreplayed WAL.

@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
-use super::control::stop;
+use crate::MemberName;
 use crate::decide::timers::STARTUP_TIMEOUT;
-use crate::decide::{Action, Decision, Input, Probe, StopMode, Tree, UserSlot};
-use crate::report::{MemberReport, MemberState, Role, SlotReport};
+use crate::decide::{Action, Decision, Input, Probe, Tree, UserSlot};
+use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::settings::{DeclaredSlot, parse_pg_bool};
-use crate::{MemberName, Reason};
 
 /// The delay before retrying a copy that a restart failed to install. Each attempt disconnects
 /// readers.
@@ -116,10 +115,10 @@ pub(in crate::decide) fn expects_restart(input: &Input<'_>) -> bool {
         && primary.declared.iter().any(is_coming)
 }
 
-/// Restarts PostgreSQL if that installs new slot copies. Returns true while it stops. The primary
-/// allows one replica at a time. No turn is taken while a handover is planned or another replica is
-/// not streaming, because this one may be needed.
-pub(super) fn restart_to_install(
+/// Asks for a turn if a restart installs new slot copies, and returns true once it has one. The
+/// primary allows one replica at a time. No turn is taken while a handover is planned or another
+/// replica is not streaming, because this one may be needed.
+pub(super) fn request_restart(
     input: &Input<'_>,
     primary: &MemberReport,
     decision: &mut Decision,
@@ -137,14 +136,9 @@ pub(super) fn restart_to_install(
     };
     let mut others = input.state.data_members().map(|(name, _)| name);
     let is_needed = others.any(|name| *name != primary.name && is_busy(name));
-    if input.state.paused || input.state.handover.is_some() || !input.raft.quorum || is_needed {
+    if input.state.handover.is_some() || is_needed {
         return false;
     }
     decision.why.wants_restart = true;
-    if primary.clone_turn.as_ref() != Some(&input.me.name) {
-        return false;
-    }
-    stop(input, StopMode::Fast, decision);
-    decision.set_state(Role::None, MemberState::Stopping, Reason::TakesSlots);
-    true
+    primary.clone_turn.as_ref() == Some(&input.me.name)
 }

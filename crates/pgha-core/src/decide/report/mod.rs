@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 
 use super::input::step;
 use super::member::fencing::has_opened_late;
+use super::member::follow::source;
 use super::member::wal_position::{loss_to_report, wal_position};
-use super::member::{
-    clones, declared_slots, fetch, health, links, slot_copies, standby_cluster, synchronous,
-};
+use super::member::{clones, declared_slots, fetch, health, links, slot_copies, synchronous};
 use super::timers::CATCH_UP_TIMEOUT;
 use super::{Data, Input, Job, JobKind, Rationale, Tree};
 use crate::command::Opened;
@@ -130,7 +129,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         pools: local.planned.pools.clone(),
         pauses_pools: local.planned.pausing.map(|(index, _)| index),
         backup: local.host.backup.clone(),
-        source: standby_cluster::source_report(input),
+        source: source::source_report(input),
         links: links::report(input),
     };
     report.links.offer = offer::own(input, &report);

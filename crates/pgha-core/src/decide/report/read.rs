@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::decide::member::{shadows, standby_cluster};
+use crate::decide::member::follow::source;
+use crate::decide::member::shadows;
 use crate::decide::{Input, Local, Tree};
 use crate::lineage::{Lineage, Verdict};
 use crate::report::ReadStatus;
@@ -55,7 +56,7 @@ pub fn replay_progress(input: &Input<'_>) -> ReplayProgress {
             (record.epoch, primary.and_then(|primary| primary.received))
         }
         (None, Some(_)) => {
-            let seen = standby_cluster::recent_source(input);
+            let seen = source::recent_source(input);
             (input.state.epoch, seen.map(|seen| seen.status.end))
         }
         (None, None) if input.raft.quorum => return ReplayProgress::NothingWritten,

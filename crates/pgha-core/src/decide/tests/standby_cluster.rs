@@ -1,8 +1,11 @@
 //! A standby cluster: no member becomes primary, and data is checked against the source's timeline
 //! history.
 
-use super::fixtures::{IDENTIFIER, at, begun_jobs, expired, followed, held, name, report_of};
+use super::fixtures::{
+    IDENTIFIER, at, begun_jobs, cluster, expired, followed, held, name, report_of,
+};
 use super::scene::{NOW, Scene};
+use std::time::{Duration};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
@@ -365,4 +368,80 @@ fn a_bad_link_to_the_source_causes_no_clone() {
         .expect("it answers")
         .oldest_wal = Some(Lsn(0x1001));
     assert!(clones_once_stopped(&mut scene));
+}
+
+/// A standby that has been attached to the source for a minute.
+fn attached() -> Scene {
+    let mut scene = demoted(IDENTIFIER);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    adopt_history(&mut scene);
+    let upstream = followed(&scene.decide()).expect("it follows");
+    scene
+        .local
+        .set_upstream(upstream, NOW - Duration::from_secs(60));
+    scene.local.run.detached_since = None;
+    scene
+}
+
+#[test]
+fn a_member_is_restarted_for_the_same_faults_as_any_replica() {
+    let stops = |scene: &Scene| {
+        scene
+            .decide()
+            .actions
+            .contains(&Action::Stop(StopMode::Fast))
+    };
+    assert!(!stops(&attached()));
+
+    let mut logins_fail = attached();
+    for at in [NOW - Duration::from_secs(10), NOW] {
+        logins_fail
+            .local
+            .health
+            .record_login(Some("no memory".into()), at);
+    }
+    assert!(stops(&logins_fail));
+
+    let mut waits_for_record = attached();
+    waits_for_record.local.record_probe(Probe {
+        at: NOW - Duration::from_secs(5),
+        is_at_abandoned_record: true,
+        ..waits_for_record.local.run.probe.clone().expect("it runs")
+    });
+    assert!(stops(&waits_for_record));
+}
+
+#[test]
+fn failed_starts_back_off_and_do_not_replace_a_fresh_clone() {
+    let failing = |count, data: DataCluster| {
+        let mut scene = attached();
+        scene.local.record_exit();
+        scene.local.set_data(Data::Cluster(data));
+        for _ in 0..count {
+            scene
+                .local
+                .record_start_failure("it exited".to_owned(), NOW);
+        }
+        scene.raft.leads = false;
+        scene.decide()
+    };
+    let rewound = DataCluster {
+        rewound: Some(crate::Epoch(2)),
+        ..cluster()
+    };
+    assert!(matches!(
+        failing(0, rewound.clone()).actions[..],
+        [Action::StartAttached(_)]
+    ));
+    assert_eq!(failing(1, rewound).actions, []);
+
+    assert!(matches!(
+        begun_jobs(&failing(3, cluster()))[..],
+        [JobKind::Clone { .. }]
+    ));
+    let fresh = DataCluster {
+        never_replayed: true,
+        ..cluster()
+    };
+    assert_eq!(begun_jobs(&failing(3, fresh)), []);
 }

@@ -2,187 +2,145 @@
 
 use std::time::Duration;
 
-use super::facts::{
-    check_lineage, configured_upstream, is_loss_journaled, is_receiver_rejected,
-    is_stuck_on_dead_timeline, lacks_required_wal, never_gets_consistent, primary_report,
-};
-use super::replace::{await_rewind, clone, may_rewind};
-use super::upstream::upstream;
+use super::facts::{is_loss_journaled, never_gets_consistent};
+use super::origin::{Origin, wait};
+use super::primary::configured_upstream;
+use super::replace::clone;
 use crate::Reason;
-use crate::decide::member::control::{begin_job, stop};
-use crate::decide::member::maintenance::{restart_if_requested, restart_replaced};
-use crate::decide::member::revoked::{
-    detach_and_read_end, drop_slots_if_diverged, restart_to_detach, restart_with_higher_settings,
-};
-use crate::decide::member::{
-    declared_slots, health, repair, slot_copies, slots, synchronous, verified_stream,
-};
-use crate::decide::{Action, Decision, Input, JobKind, StopMode};
+use crate::decide::member::control::{begin_job, stop_for};
+use crate::decide::member::declared_slots::drop_standby_cluster_slots;
+use crate::decide::member::maintenance::restart_if_requested;
+use crate::decide::member::restart::Restart;
+use crate::decide::member::revoked::{detach_and_read_end, drop_slots_if_diverged};
+use crate::decide::member::{declared_slots, repair, slots, synchronous, verified_stream};
+use crate::decide::{Action, Decision, Input, JobKind, StopMode, Upstream};
 use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
-use crate::state::PrimaryRecord;
 
 /// If the receiver has not streamed for this long, the data is read again to find out why.
 const DETACHED_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if restart_if_requested(input, decision) || health::restart_replica(input, record, decision) {
+pub(super) fn reconcile(input: &Input<'_>, origin: Origin<'_>, decision: &mut Decision) {
+    let (local, present) = (input.local, &input.local.run.upstream);
+    if restart_if_requested(input, decision) || Restart::FailingLogins.run(input, decision) {
         return;
     }
-    if input
-        .local
-        .wal
-        .rewound
-        .is_some_and(|epoch| epoch != record.epoch)
-        && record.opened
-    {
-        stop(input, StopMode::Immediate, decision);
-        return decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
+    if let Some(epoch) = local.wal.rewound {
+        if origin.has_replaced(epoch) && origin.is_open() {
+            return stop_for(input, StopMode::Immediate, Reason::Diverged, decision);
+        }
+        if matches!(origin, Origin::Source(_)) && present.is_none() && origin.is_available(input) {
+            // It was started for an election, and needs the source's WAL to become consistent.
+            return stop_for(input, StopMode::Fast, Reason::NotStreaming, decision);
+        }
     }
-    let upstream = upstream(input, record);
-    if input.local.run.upstream.is_some() && input.local.run.upstream == upstream {
-        return reconcile_attached(input, record, decision);
+    let upstream = origin.upstream(input);
+    if present.is_some() && *present == upstream {
+        return reconcile_attached(input, origin, decision);
     }
-    let Some(position) = input
-        .settled_position()
-        .filter(|_| input.local.run.upstream.is_none())
-    else {
+    let Some(verdict) = origin.verdict(input).filter(|_| present.is_none()) else {
         return detach_and_read_end(input, decision);
     };
-    drop_slots_if_diverged(input, decision);
-    let verdict = check_lineage(input, record, position);
-    if !input.raft.quorum {
-        // A replica that is fenced for lack of a quorum still serves reads. A diverged one does
-        // not.
-        let reason = match verdict {
-            Verdict::OnHistory => Reason::NoQuorum,
-            Verdict::Diverged { .. } | Verdict::Impostor { .. } => Reason::Diverged,
-        };
-        return decision.set_state(Role::Replica, MemberState::Fenced, reason);
+    if let Origin::Primary(_) = origin {
+        drop_slots_if_diverged(input, decision);
     }
     match verdict {
-        Verdict::OnHistory if lacks_required_wal(input, record) => {
-            clone(input, record, Reason::NotStreaming, decision);
+        Verdict::OnHistory if !origin.is_certain(input) || !origin.is_open() => {
+            origin.wait(input, decision);
         }
-        Verdict::OnHistory if record.opened => {
+        Verdict::OnHistory if origin.lacks_required_wal(input) => {
+            clone(input, origin, Reason::NotStreaming, decision);
+        }
+        Verdict::OnHistory => attach(input, origin, upstream, decision),
+        _ if !origin.is_certain(input) => wait(input, Reason::Diverged, decision),
+        Verdict::Diverged { .. } if origin.rewind_source(input).is_none() => {
+            origin.wait_to_rewind(input, decision);
+        }
+        _ if !origin.is_open() || !is_loss_journaled(input) => {
+            wait(input, Reason::Diverged, decision);
+        }
+        Verdict::Diverged { .. } => stop_for(input, StopMode::Fast, Reason::Diverged, decision),
+        Verdict::Impostor { .. } => clone(input, origin, Reason::Diverged, decision),
+    }
+}
+
+fn attach(
+    input: &Input<'_>,
+    origin: Origin<'_>,
+    upstream: Option<Upstream>,
+    decision: &mut Decision,
+) {
+    match (upstream, origin) {
+        (Some(upstream), _) => {
             decision.set_state(Role::Replica, MemberState::Starting, None);
-            if let Some(upstream) = upstream {
-                let is_primary = upstream.node == record.node;
-                decision.act(Action::Follow(upstream));
-                if is_primary {
-                    verified_stream::expect(input, record.timeline, decision);
-                }
-                return;
+            let verified = input
+                .state
+                .primary()
+                .filter(|record| record.node == upstream.node);
+            decision.act(Action::Follow(upstream));
+            if let Some(record) = verified {
+                verified_stream::expect(input, record.timeline, decision);
             }
-            decision.set_state(Role::Replica, MemberState::Fenced, Reason::NotStreaming);
+        }
+        (None, Origin::Primary(record)) => {
+            wait(input, Reason::NotStreaming, decision);
             let text = |name| format!("cannot stream from {name}, and no_fallback is set");
             decision.why.detail = configured_upstream(input, record).map(text);
         }
-        Verdict::OnHistory => {
-            decision.set_state(
-                Role::Replica,
-                MemberState::Fenced,
-                Reason::WaitingForPrimary,
-            );
-        }
-        Verdict::Diverged { .. } if !may_rewind(input, record) => {
-            await_rewind(
-                input,
-                record,
-                (Role::Replica, MemberState::Fenced),
-                decision,
-            );
-        }
-        Verdict::Diverged { .. } | Verdict::Impostor { .. } if !is_loss_journaled(input) => {
-            decision.set_state(Role::Replica, MemberState::Fenced, Reason::Diverged);
-        }
-        Verdict::Diverged { .. } | Verdict::Impostor { .. } if record.opened => {
-            stop(input, StopMode::Fast, decision);
-            decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
-        }
-        Verdict::Diverged { .. } | Verdict::Impostor { .. } => {
-            decision.set_state(Role::Replica, MemberState::Fenced, Reason::Diverged);
-        }
+        (None, Origin::Source(_)) => origin.wait(input, decision),
     }
 }
 
-fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if restart_with_higher_settings(input, decision) {
-        return;
-    }
-    let probed = input.local.run.probe.as_ref().map(|probe| probe.timeline);
-    if probed.is_some_and(|timeline| timeline > record.timeline) {
+fn reconcile_attached(input: &Input<'_>, origin: Origin<'_>, decision: &mut Decision) {
+    let run = &input.local.run;
+    if let (Origin::Primary(record), Some(probe)) = (origin, &run.probe)
+        && probe.timeline > record.timeline
+    {
         // The upstream replica was promoted manually.
         return detach_and_read_end(input, decision);
     }
-    if is_stuck_on_dead_timeline(input, record) {
-        stop(input, StopMode::Fast, decision);
-        decision.why.detail = Some("restarting to leave an abandoned timeline".to_owned());
-        return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
-    }
-    if restart_to_skip_record(input, record, decision) {
+    if Restart::WHILE_ATTACHED
+        .into_iter()
+        .any(|cause| cause.run(input, decision))
+    {
         return;
     }
-    let Some(since) = input.local.run.detached_since else {
-        slots::reconcile_replica(input, record, decision);
-        synchronous::configure(input, decision);
-        let primary = primary_report(input, record);
-        if let Some((primary, probe)) = primary.zip(input.local.run.probe.as_ref()) {
-            declared_slots::reconcile_replica(input, primary, probe, decision);
-            repair::reclone(input, primary, decision);
-            if slot_copies::restart_to_install(input, primary, decision) {
-                return;
-            }
-        }
-        let problem = input.local.host.integrity.reason();
-        return decision.set_state(Role::Replica, MemberState::Streaming, problem);
+    let Some(since) = run.detached_since else {
+        return reconcile_streaming(input, origin, decision);
     };
+    let is_certain = origin.is_certain(input);
     decision.set_state(Role::Replica, MemberState::Starting, Reason::NotStreaming);
-    if !input.raft.quorum && input.local.run.probe.is_some() {
+    if !is_certain && run.probe.is_some() {
         // Without a quorum no member can become primary, and this replica goes on serving reads.
-        decision.set_state(Role::Replica, MemberState::Fenced, Reason::NoQuorum);
+        origin.wait(input, decision);
     }
-    // If the primary is gone, a restart would only delay the election.
-    if primary_report(input, record).is_some() && restart_replaced(input, since, decision) {
-        return;
-    }
-    // If the primary no longer has the WAL that is needed, there is nothing to wait for.
-    let timeout = if is_receiver_rejected(input, record) {
-        Duration::ZERO
-    } else {
-        DETACHED_TIMEOUT
+    // If the upstream no longer has the WAL that is needed, there is nothing to wait for.
+    let overdue = match origin.rejects_receiver(input) {
+        true => since,
+        false => since + DETACHED_TIMEOUT,
     };
-    let overdue = since + timeout;
-    if input.now < overdue || !input.raft.quorum {
-        return decision.wake(input.now, overdue);
+    if input.now < overdue || !is_certain {
+        decision.wake(input.now, overdue);
+    } else if never_gets_consistent(input) {
+        stop_for(input, StopMode::Immediate, Reason::NotStreaming, decision);
+    } else if !Restart::StuckReceiver.run(input, decision) {
+        // Read the data once more. What it holds decides the next step: follow, rewind or clone.
+        begin_job(input, JobKind::DetachAndReadEnd, decision);
     }
-    if never_gets_consistent(input) {
-        stop(input, StopMode::Immediate, decision);
-        return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
-    }
-    if restart_to_detach(input, decision) {
-        return;
-    }
-    // Read the data once more. What it holds decides the next step: follow, rewind or clone.
-    begin_job(input, JobKind::DetachAndReadEnd, decision);
 }
 
-/// Restarts a standby whose replay waits at an abandoned record (P22). Returns whether it does.
-fn restart_to_skip_record(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> bool {
-    let Some(due) = input.local.faults.abandoned_record.restart_due() else {
-        return false;
+fn reconcile_streaming(input: &Input<'_>, origin: Origin<'_>, decision: &mut Decision) {
+    let Origin::Primary(record) = origin else {
+        decision.set_state(Role::Replica, MemberState::Streaming, None);
+        return drop_standby_cluster_slots(input, decision);
     };
-    decision.wake(input.now, due);
-    // If the primary is gone, a restart would only delay the election.
-    if input.now < due || input.state.paused || primary_report(input, record).is_none() {
-        return false;
+    let problem = input.local.host.integrity.reason();
+    decision.set_state(Role::Replica, MemberState::Streaming, problem);
+    slots::reconcile_replica(input, record, decision);
+    synchronous::configure(input, decision);
+    if let Some((primary, probe)) = input.primary_report().zip(input.local.run.probe.as_ref()) {
+        declared_slots::reconcile_replica(input, primary, probe, decision);
+        repair::reclone(input, primary, decision);
+        Restart::SlotCopies.run(input, decision);
     }
-    stop(input, StopMode::Fast, decision);
-    decision.why.detail = Some("restarting to skip an incomplete WAL record".to_owned());
-    decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
-    true
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::facts::{configured_upstream, has_no_fallback, keeps_too_little, primary_upstream};
+use super::primary::{configured_upstream, has_no_fallback, keeps_too_little, primary_upstream};
 use crate::decide::{Input, Upstream, slot_name};
 use crate::report::MemberState;
 use crate::settings::SyncMode;
@@ -78,7 +78,7 @@ fn can_stream_from(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName)
 }
 
 /// Whether this member may return to a replica that it has streamed from.
-pub(in crate::decide::member) fn may_return_to(input: &Input<'_>, name: &MemberName) -> bool {
+pub(super) fn may_return_to(input: &Input<'_>, name: &MemberName) -> bool {
     let left = input.local.stream.left_upstream.as_ref();
     let left = left.filter(|(node, _)| node == name);
     let due = |at: Mono| input.now >= at + RETURN_DELAY;
@@ -87,11 +87,7 @@ pub(in crate::decide::member) fn may_return_to(input: &Input<'_>, name: &MemberN
 
 /// Whether `from` is configured to stream from `me`, directly or indirectly. No member of such a
 /// cycle would receive WAL.
-pub(in crate::decide::member) fn is_cycle(
-    state: &ClusterState,
-    me: &MemberName,
-    from: &MemberName,
-) -> bool {
+pub(super) fn is_cycle(state: &ClusterState, me: &MemberName, from: &MemberName) -> bool {
     let mut at = from;
     for _ in 0..state.members.len() {
         if at == me {
