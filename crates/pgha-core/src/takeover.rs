@@ -1,7 +1,7 @@
 //! Whether a member could take over as primary. Elections, step-downs, handovers and predictions
 //! all ask here, so that no primary stops for a successor which the election would refuse.
 
-use crate::report::{MemberReport, MemberState, ReadStatus, Role};
+use crate::report::{MemberReport, MemberState, ReadStatus};
 use crate::state::PrimaryRecord;
 use crate::sync::{SyncReport, may_promote};
 use crate::{ClusterState, Lsn};
@@ -85,9 +85,8 @@ impl<'a> Replicas<'a> {
 
     /// The candidates to which a clean shutdown of the primary sends the rest of its WAL.
     pub fn streaming(&self) -> impl Iterator<Item = &'a MemberReport> {
-        self.candidates().filter(|report| {
-            report.state == MemberState::Streaming && report.timeline == Some(self.primary.timeline)
-        })
+        self.candidates()
+            .filter(|report| streams(self.primary, report))
     }
 
     /// The streaming successors without any impairment. Only these justify the stop of a primary
@@ -121,13 +120,16 @@ impl<'a> Replicas<'a> {
 
 /// Whether its PostgreSQL answers as a standby, with data on the primary's timeline history.
 pub(crate) fn is_on_history(primary: &PrimaryRecord, report: &MemberReport) -> bool {
-    // A corrupt replica serves no reads, but it has the WAL.
-    let is_on_timeline = report.role == Role::Replica && report.timeline == Some(primary.timeline);
+    // A corrupt replica serves no reads, but what it streams was verified too.
     let serves_reads = matches!(
         report.reading,
         Some(ReadStatus::Current | ReadStatus::Behind)
     );
-    (serves_reads || is_on_timeline) && !report.disk_hangs()
+    (serves_reads || streams(primary, report)) && !report.disk_hangs()
+}
+
+fn streams(primary: &PrimaryRecord, report: &MemberReport) -> bool {
+    report.state == MemberState::Streaming && report.timeline == Some(primary.timeline)
 }
 
 impl PrimaryRecord {

@@ -28,6 +28,7 @@ fn restarting(minutes: u64, replica_end: u64) -> Scene {
         state: MemberState::Fenced,
         timeline: Some(TimelineId(1)),
         received: Some(Lsn(replica_end)),
+        reading: Some(crate::report::ReadStatus::Current),
         ..report_of(3)
     });
     scene

@@ -5,7 +5,6 @@ use super::fixtures::{
     IDENTIFIER, at, begun_jobs, cluster, expired, followed, held, name, report_of,
 };
 use super::scene::{NOW, Scene};
-use std::time::{Duration};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
@@ -15,6 +14,7 @@ use crate::{
     ForkId, Level, Lsn, Mono, Phase, Reason, Source, SourceHistory, SourceStatus, StartKind,
     SystemIdentifier, TimelineId,
 };
+use std::time::Duration;
 
 const SOURCE_ADDRESS: &str = "10.1.0.1:5432";
 
@@ -299,7 +299,7 @@ fn clones_once_stopped(scene: &mut Scene) -> bool {
     scene.local.record_exit();
     scene
         .local
-        .set_data(Data::Cluster(super::fixtures::cluster()));
+        .set_data(Data::Cluster(cluster()));
     matches!(begun_jobs(&scene.decide())[..], [JobKind::Clone { .. }])
 }
 
