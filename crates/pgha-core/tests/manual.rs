@@ -1,4 +1,4 @@
-//! Checks that the manual's tables of settings and reasons match the code.
+//! Checks that the manual's tables of settings, reasons and timers match the code.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -115,4 +115,42 @@ fn the_document_has_every_reason_and_no_other() {
         .map(|reason| format!("{}` | {} |", reason.code(), reason.sentence()))
         .collect();
     assert_eq!(documented, expected);
+}
+
+/// The names of the `Duration` constants under `directory`, without those of tests.
+fn timers_in(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).expect("readable");
+    let paths = entries.map(|entry| entry.expect("readable").path());
+    let timers = |path: std::path::PathBuf| {
+        if path.is_dir() {
+            return timers_in(&path);
+        }
+        let source = std::fs::read_to_string(path).expect("text");
+        let name = |line: &str| {
+            Some(
+                line.split_once(": Duration =")?
+                    .0
+                    .rsplit_once("const ")?
+                    .1
+                    .to_owned(),
+            )
+        };
+        source.lines().filter_map(name).collect()
+    };
+    paths
+        .filter(|path| !path.ends_with("tests"))
+        .flat_map(timers)
+        .collect()
+}
+
+#[test]
+fn the_table_of_timers_has_each_timer_of_the_core() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(root.join("../../docs/rules.md")).expect("text");
+    let (_, table) = page.split_once("| Subject |").expect("a table");
+    let mut listed = Vec::from_iter(table.lines().filter_map(|row| row.split('`').nth(1)));
+    let mut found = timers_in(&root.join("src/decide"));
+    listed.sort_unstable();
+    found.sort_unstable();
+    assert_eq!(listed, found);
 }

@@ -17,7 +17,7 @@ use crate::takeover::Replicas;
 /// How long a handover that cannot be refused waits for copies of the declared slots.
 const SLOT_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A handover that fails interrupts writes, and most likely fails again.
-const RETRY_DELAY: Duration = Duration::from_secs(300);
+const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Begins a handover for a primary that shuts down, and aborts one at its deadline.
 pub(super) fn manage(
@@ -79,7 +79,7 @@ pub(super) fn leave_corrupt_primary(
     let was_aborted = input.since.handover > input.since.phase;
     let came_back = state.journal.last().is_some_and(is_failed_switchover);
     let tried = input.since.handover.max(input.since.phase);
-    if (was_aborted || came_back) && input.now < tried + RETRY_DELAY {
+    if (was_aborted || came_back) && input.now < tried + REPAIR_RETRY_DELAY {
         return;
     }
     let replicas = Replicas::new(state, record, reports.all_fresh(), holder.received);

@@ -8,7 +8,7 @@ use crate::Mono;
 
 /// How long a comparison stays valid. The primary may drop the slot of a member that is absent for
 /// a minute, and with it the rows that the slot retained.
-const ABSENCE_TIMEOUT: Duration = Duration::from_secs(45);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The state of a replica's logical slot copies.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -64,7 +64,7 @@ impl Local {
         self.slots.copies.own = false;
         let compared = self.slots.copies.compared.as_ref();
         let goes_on =
-            compared.is_some_and(|(last, at)| last == upstream && now < *at + ABSENCE_TIMEOUT);
+            compared.is_some_and(|(last, at)| last == upstream && now < *at + COMPARISON_TIMEOUT);
         if !goes_on {
             self.slots.copies.safe.clear();
         }

@@ -12,7 +12,7 @@ use crate::{Epoch, Phase, Reason};
 
 /// Time for the other hosts to boot. After that, the member starts as a standby if it may serve reads
 /// of any age.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(300);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns true if the data here is exactly what the primary of `record` left at a planned stop.
 pub(super) fn is_data_of(input: &Input<'_>, record: &PrimaryRecord) -> bool {
@@ -35,7 +35,7 @@ pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> b
         Phase::Revoked(revoked) => revoked.previous.as_ref(),
         Phase::Empty | Phase::Bootstrap { .. } => None,
     };
-    let is_in_time = input.now < input.since.phase + QUORUM_TIMEOUT;
+    let is_in_time = input.now < input.since.phase + BOOT_TIMEOUT;
     let may_be_elected = last.is_some_and(|record| match is_data_of(input, record) {
         true => input.raft.quorum || is_in_time || !state.settings.read_max_age().is_zero(),
         false => state.epoch <= epoch && is_replaying_log(record.epoch) && is_in_time,

@@ -14,7 +14,7 @@ use crate::settings::{DeclaredSlot, parse_pg_bool};
 
 /// The delay before retrying a copy that a restart failed to install. Each attempt disconnects
 /// readers.
-const RETRY_DELAY: Duration = Duration::from_secs(600);
+const COPY_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// An active consumer's slot advances within this time: PostgreSQL logs a point from which decoding
 /// can restart every 15 seconds.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(35);
@@ -125,8 +125,9 @@ pub(super) fn request_restart(
 ) -> bool {
     let copies = &input.local.slots.copies;
     let tried = copies.restarted.as_ref();
-    let failed_recently = tried
-        .is_some_and(|(at, names)| input.now < *at + RETRY_DELAY && copies.ready.is_subset(names));
+    let failed_recently = tried.is_some_and(|(at, names)| {
+        input.now < *at + COPY_RETRY_DELAY && copies.ready.is_subset(names)
+    });
     if copies.ready.is_empty() || failed_recently {
         return false;
     }

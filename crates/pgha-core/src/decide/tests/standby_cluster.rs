@@ -297,9 +297,7 @@ fn clones_once_stopped(scene: &mut Scene) -> bool {
             .contains(&Action::Stop(StopMode::Fast))
     );
     scene.local.record_exit();
-    scene
-        .local
-        .set_data(Data::Cluster(cluster()));
+    scene.local.set_data(Data::Cluster(cluster()));
     matches!(begun_jobs(&scene.decide())[..], [JobKind::Clone { .. }])
 }
 
