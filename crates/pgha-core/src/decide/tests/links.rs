@@ -114,6 +114,15 @@ fn a_member_that_reaches_no_quorum_is_elected_only_if_no_other_can_be() {
 }
 
 #[test]
+fn an_impaired_member_is_preferred_to_one_with_bad_links() {
+    let mut scene = election();
+    scene.local.host.free_space = crate::free_space::FreeSpace::Full;
+    assert_eq!(scene.elected().expect("one is").0, name(3));
+    links_of_n3(&mut scene).silent = [name(1), name(2)].into();
+    assert_eq!(scene.elected().expect("one is").0, name(1));
+}
+
+#[test]
 fn a_member_with_bad_links_is_not_elected_while_the_raft_leadership_may_move() {
     let mut scene = election();
     links_of_n3(&mut scene).silent = [name(1), name(2)].into();
