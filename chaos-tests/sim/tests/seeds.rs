@@ -28,12 +28,12 @@ const MUTANT_SEEDS_MAX: u64 = 1200;
 /// Known seeds for mutants that take minutes to find. An outdated entry costs only that time: the
 /// test prints the seed to put here.
 const DETECTING_SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::ClocksRunAway, 92),
-    (Mutant::ForkIdsBelieved, 105),
-    (Mutant::GateUncheckedAfterResume, 992),
-    (Mutant::GrantorForgets, 215),
-    (Mutant::HandPromotionUnseen, 92),
-    (Mutant::OldIdVotes, 215),
+    (Mutant::ClocksRunAway, 704),
+    (Mutant::HandPromotionUnseen, 206),
+    (Mutant::LagUnchecked, 278),
+    (Mutant::OldGenerationVotes, 144),
+    (Mutant::OldIdVotes, 1053),
+    (Mutant::RewoundAnswersEarly, 172),
 ];
 
 fn threads() -> usize {

@@ -17,14 +17,15 @@ const JITTER: Duration = Duration::from_millis(20);
 /// The next value of [`crate::decide::Epochs::last_writable`], which the caller stores after each decision.
 pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable> {
     let (local, mut last) = (input.local, input.local.epochs.last_writable);
+    let unblocked_at = local.synchronous.unblocked_at;
+    let requested_at = local.run.stopping.map(|(_, at)| at);
     if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Serving)
         && let Some(at) = stopped_at(input, why, own.epoch)
     {
         // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
         let was_frozen = at.since(own.at) >= LATE_AFTER;
         // Clients that a pooler or proxy holds have waited since the last commit of the drain.
-        let committed_at = local.wal.advanced_at.max(local.synchronous.unblocked_at);
-        let requested_at = local.run.stopping.map(|(_, at)| at);
+        let committed_at = local.wal.advanced_at.max(unblocked_at);
         let drain = local.planned.draining_since.or(requested_at);
         let drained = drain.map(|since| since.max(committed_at));
         let at = drained.map_or(at, |drained| drained.min(at));
@@ -51,6 +52,15 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         return last;
     };
     let downtime_ms = match last {
+        // A stopping primary admits no clients, and new WAL may be its own. So an outage ends
+        // only if a standby releases commits.
+        Some(own)
+            if own.epoch == epoch
+                && own.basis == Basis::Stopped
+                && requested_at > Some(unblocked_at) =>
+        {
+            return last;
+        }
         Some(own) if own.epoch == epoch => own.downtime_ms,
         _ => measure(input, last, epoch).and_then(|it| it.as_millis().try_into().ok()),
     };

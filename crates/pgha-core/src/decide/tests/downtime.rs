@@ -84,6 +84,20 @@ fn commits_while_a_stop_waits_for_logins_are_no_downtime() {
 }
 
 #[test]
+fn a_hang_that_ends_during_a_stop_counts_as_downtime() {
+    let ((mut scene, _), hung_at) = (awaiting_logins(), NOW - Duration::from_secs(30));
+    scene.local.epochs.last_writable = Some(LastWritable {
+        epoch: Epoch(1),
+        at: hung_at,
+        basis: Basis::Stopped,
+        downtime_ms: None,
+    });
+    scene.local.wal.advanced_at = NOW;
+    scene.local.epochs.last_writable = scene.last_writable();
+    assert_eq!(send_stop(&mut scene), Some(hung_at));
+}
+
+#[test]
 fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
     let (mut scene, requested) = awaiting_logins();
     scene.local.run.probe.as_mut().expect("serves").at = requested;
