@@ -2,6 +2,7 @@
 //! with a bad link sees only a part of the cluster (decision 0060).
 
 use crate::decide::Input;
+use crate::free_space::FreeSpace;
 use crate::report::{MemberReport, Offer, OfferKind, Port};
 use crate::settings::SyncMode;
 use crate::takeover::{Eligibility, Replicas};
@@ -37,14 +38,15 @@ pub(super) fn own(input: &Input<'_>, own: &MemberReport) -> Option<Offer> {
     } else {
         OfferKind::Ready
     };
-    // A standby with work to do first would delay any primary, unless that work needs a link.
+    // A standby that is impaired or has work to do first would delay any primary. If this primary is
+    // the bad end, even such a standby is better than none.
     let is_standby = |name: &MemberName| {
         let report = group.iter().find(|it| it.name == *name);
         report.is_some_and(|it| {
-            let is_ready = is_replica(it) && it.backlog_class() == 0;
-            it.is_healthy()
-                && !it.cannot_connect(&own.name, Port::Postgres)
-                && (is_ready || kind == OfferKind::Urgent)
+            let is_ready = it.is_healthy() && is_replica(it) && it.backlog_class() == 0;
+            let can_flush = !it.disk_hangs() && it.free_space != FreeSpace::Exhausted;
+            !it.cannot_connect(&own.name, Port::Postgres)
+                && (is_ready || (kind == OfferKind::Urgent && can_flush))
         }) && state
             .members
             .get(name)

@@ -56,6 +56,25 @@ fn the_primary_is_the_bad_end_only_if_two_members_fail_to_reach_it_but_not_each_
 }
 
 #[test]
+fn an_impaired_standby_is_enough_to_replace_a_primary_that_is_the_bad_end() {
+    for (is_bad_end, expected) in [(false, None), (true, Some(OfferKind::Urgent))] {
+        let offered = offer(SyncMode::Strict, |scene| {
+            n3(scene).health.disk = crate::health::DiskState::Unsteady;
+            if is_bad_end {
+                let port = (name(2), Port::Postgres);
+                scene
+                    .local
+                    .host
+                    .failed_connections
+                    .insert(port.clone(), NOW);
+                links_of_n3(scene).failing = [port].into();
+            }
+        });
+        assert_eq!(offered, expected);
+    }
+}
+
+#[test]
 fn a_replica_makes_no_offer_that_it_could_not_keep() {
     let changes: [fn(&mut Scene); 5] = [
         |scene| scene.peers.clear(),
