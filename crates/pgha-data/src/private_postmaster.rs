@@ -1,13 +1,15 @@
-//! Launches a postmaster that serves no clients: for init scripts, a trial start, a restore, or a
-//! shadow instance. The guard starts the one that serves.
+//! Launches a postmaster that serves no clients: for init scripts, a trial start, a restore, a reset,
+//! or a shadow instance. The guard starts the one that serves.
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use tokio::process::{Child, Command};
 
+use crate::control::{ControlData, ControlError};
 use crate::files::{At, FileError, write_atomically};
+use crate::installation::Installation;
 
 /// The parameters that override the configuration files. Of two values for one name, the later one
 /// applies.
@@ -31,6 +33,32 @@ impl PrivatePostmaster {
             self.set(name.as_ref(), value);
         }
         self
+    }
+
+    /// Sets a limit to `minimum`, unless it has been set higher. Returns true if it changed.
+    pub fn raise(&mut self, name: &str, minimum: u32) -> bool {
+        let earlier = self.0.iter().find(|(other, _)| other == name);
+        let earlier = earlier.and_then(|(_, value)| value.parse().ok());
+        let is_raised = earlier < Some(minimum);
+        if is_raised {
+            self.set(name, minimum);
+        }
+        is_raised
+    }
+
+    /// Raises limits such as `max_connections` to those of the server that wrote the WAL of
+    /// `data_dir`, because replay pauses or fails below them. Returns true if any changed.
+    pub fn raise_standby_limits(
+        &mut self,
+        installation: &Installation,
+        data_dir: &Path,
+    ) -> Result<bool, ControlError> {
+        let control = ControlData::read(installation, data_dir)?;
+        let mut is_raised = false;
+        for (name, minimum) in control.standby_minimums.limits() {
+            is_raised |= self.raise(name, minimum);
+        }
+        Ok(is_raised)
     }
 
     /// Adds `lines` to the configuration of `data_dir` through `file`. Unlike the command line, that
@@ -118,6 +146,27 @@ impl PrivatePostmaster {
         let child = postgres.spawn();
         child.at("run", Path::new(postgres.as_std().get_program()))
     }
+
+    /// Recovers `data_dir` in single-user mode, with the standby limits, and waits for the exit.
+    pub fn recover_single_user(
+        &mut self,
+        installation: &Installation,
+        data_dir: &Path,
+    ) -> Result<Output, ControlError> {
+        let program = installation.binary("postgres");
+        self.raise_standby_limits(installation, data_dir)?;
+        loop {
+            let mut postgres = std::process::Command::new(&program);
+            postgres.args(["--single", "-D"]).arg(data_dir);
+            postgres.args(self.args()).arg("template1");
+            postgres.stdin(Stdio::null()).current_dir("/");
+            let output = postgres.output().at("run", &program)?;
+            // Replay also fails at a WAL record that raises the limits.
+            if output.status.success() || !self.raise_standby_limits(installation, data_dir)? {
+                return Ok(output);
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -134,5 +183,13 @@ mod tests {
             .unwrap();
         let listen = postmaster.args().filter(|it| it.starts_with("listen_"));
         assert_eq!(Vec::from_iter(listen), ["listen_addresses="]);
+    }
+
+    #[test]
+    fn a_limit_is_never_lowered() {
+        let mut postmaster = PrivatePostmaster::default();
+        let changes = [100, 200, 200, 50].map(|limit| postmaster.raise("max_connections", limit));
+        assert_eq!(changes, [true, true, false, false]);
+        assert_eq!(postmaster.args().last().unwrap(), "max_connections=200");
     }
 }

@@ -78,8 +78,10 @@ async fn manually_promoted_data_becomes_the_first_primary() -> Result<()> {
         cluster.member_mut(name)?.remove_postgres_directory()?;
     }
     let data = cluster.member(&promoted)?.postgres_directory();
+    // This also leaves the control file with a limit above the member's own, as a primary can.
     let script = "rm postmaster.pid && mv standby.signal recovery.signal && echo 'CREATE TABLE manual AS SELECT 1' | \
-                  \"$0\" --single -D . -c restore_command=false -c synchronous_standby_names= postgres";
+                  \"$0\" --single -D . -c restore_command=false -c synchronous_standby_names= \
+                  -c max_connections=500 postgres";
     let mut shell = cluster.account.command("/bin/sh", None);
     run_ok(
         shell

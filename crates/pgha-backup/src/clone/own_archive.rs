@@ -54,6 +54,9 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
     let calls = run_dir.join("restore.calls");
     fs::write(&calls, "").map_err(|error| format!("{}: {error}", calls.display()))?;
     let mut postmaster = PrivatePostmaster::default();
+    postmaster
+        .raise_standby_limits(&server.installation(), data_dir)
+        .map_err(|error| error.to_string())?;
     let line = conf_text([(RESTORE_COMMAND, &*recording(command, &calls))]);
     let line = line.map_err(|error| format!("{RESTORE_COMMAND}: {error}"))?;
     postmaster
@@ -62,7 +65,6 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
         .map_err(|error| error.to_string())?
         .detach_from_cluster()
         .supervise()
-        .set_all(before.standby_minimums.limits())
         .set("port", Purpose::CatchUp.port())
         // Other servers may have archived timelines of their own.
         .set("recovery_target_timeline", timeline)

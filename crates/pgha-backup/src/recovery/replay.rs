@@ -1,7 +1,7 @@
 //! Replays WAL up to the recovery target in a private PostgreSQL instance that only this OS user
 //! can reach.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
@@ -31,9 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The options that the recovery instance is started with.
 #[derive(Clone, Debug, Default)]
 struct StartOptions {
-    /// Limits such as `max_connections`. Replay pauses or fails if they are lower than they were in
-    /// the cluster.
-    limits: BTreeMap<&'static str, u32>,
+    /// The highest limits that the WAL has required so far.
+    limits: PrivatePostmaster,
     /// Whether all WAL is in the data directory, with its lock records removed.
     is_unlocked: bool,
 }
@@ -41,15 +40,9 @@ struct StartOptions {
 impl StartOptions {
     /// Raises the limits to those in the control file. Returns true if any increased.
     fn raise_limits(&mut self, recovery: &Recovery) -> bool {
-        let control = ControlData::read(&recovery.installation, &recovery.data_dir);
-        let found = control.map(|control| control.standby_minimums.limits());
-        let mut has_more = false;
-        for (name, least) in found.into_iter().flatten() {
-            let limit = self.limits.entry(name).or_default();
-            has_more |= least > *limit;
-            *limit = least.max(*limit);
-        }
-        has_more
+        self.limits
+            .raise_standby_limits(&recovery.installation, &recovery.data_dir)
+            .unwrap_or(false)
     }
 }
 
@@ -267,7 +260,7 @@ impl Recovery {
         history: &TimelineHistory,
         options: &StartOptions,
     ) -> Result<PrivatePostmaster, FileError> {
-        let mut postmaster = PrivatePostmaster::default();
+        let mut postmaster = options.limits.clone();
         postmaster
             .listen_privately(&self.socket_dir, &self.socket_dir.join(HBA_FILE))?
             .detach_from_cluster()
@@ -284,8 +277,7 @@ impl Recovery {
                 ("session_preload_libraries", ""),
                 ("local_preload_libraries", ""),
             ])
-            .set_all(self.libraries.iter().map(|list| (LIBRARIES, list)))
-            .set_all(&options.limits);
+            .set_all(self.libraries.iter().map(|list| (LIBRARIES, list)));
         // With `latest` PostgreSQL tries number after number, and stops at the first one that has
         // no history file.
         postmaster.set("recovery_target_timeline", history.timeline);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -12,6 +12,7 @@ use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::text::single_line;
 use pgha_data::existing::{detach_from_cluster, read_conf};
 use pgha_data::files::{names_in, remove_durably, sync_directory};
+use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{Marker, clear_rewound, write_atomically};
 use pgha_guard::tree::{self, Scope};
@@ -138,20 +139,14 @@ fn promote(config: &Config, major: u32) -> anyhow::Result<()> {
     // After a reboot, it may name some other process.
     remove_durably(&data_dir.join("postmaster.pid"))?;
     eprintln!("pgha: replaying WAL");
-    let mut postgres = Command::new(installation.binary("postgres"));
-    postgres.args(["--single", "-D"]).arg(data_dir);
-    for setting in [
-        "restore_command=false",
-        "recovery_target_timeline=latest",
-        "recovery_min_apply_delay=0",
-    ] {
-        postgres.args(["-c", setting]);
-    }
-    postgres
-        .arg("template1")
-        .stdin(Stdio::null())
-        .current_dir("/");
-    let output = postgres.output().context("could not run postgres")?;
+    let output = PrivatePostmaster::default()
+        .log_to_stderr()
+        .set_all([
+            ("restore_command", "false"),
+            ("recovery_target_timeline", "latest"),
+            ("recovery_min_apply_delay", "0"),
+        ])
+        .recover_single_user(&installation, data_dir)?;
     let log = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),

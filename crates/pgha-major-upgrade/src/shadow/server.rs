@@ -300,18 +300,9 @@ fn settings(
     role: &ShadowRole,
     limits: &BTreeMap<String, u32>,
 ) -> Result<PrivatePostmaster, ShadowError> {
-    let mut limits = limits.clone();
-    let mut raise = |name: &str, least: u32| {
-        let limit = limits.entry(name.to_owned()).or_default();
-        *limit = least.max(*limit);
-    };
-    let minimums = ControlData::read(installation, directory)?
-        .standby_minimums
-        .limits();
-    minimums
-        .into_iter()
-        .for_each(|(name, least)| raise(name, least));
     let mut settings = runtime.prepare()?;
+    settings.set_all(limits);
+    settings.raise_standby_limits(installation, directory)?;
     let (upstream, workers) = match role {
         ShadowRole::Subscriber(count) => {
             prepare_primary(directory)?;
@@ -326,7 +317,7 @@ fn settings(
         }
     };
     // The launcher, and workers of extensions.
-    raise("max_worker_processes", workers + 4);
+    settings.raise("max_worker_processes", workers + 4);
     let slot = upstream.and_then(|(_, slot)| slot.clone());
     settings.set_all([
         ("port", PORT.to_string()),
@@ -347,6 +338,6 @@ fn settings(
             ("synchronized_standby_slots", ""),
         ]);
     }
-    settings.set_all(RUNTIME_SETTINGS).set_all(limits);
+    settings.set_all(RUNTIME_SETTINGS);
     Ok(settings)
 }
