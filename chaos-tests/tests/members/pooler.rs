@@ -4,14 +4,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use nix::sys::stat::Mode;
 use pgha_harness::member::Component;
 use pgha_harness::options::Ports;
 use pgha_harness::sql::Target;
-use pgha_harness::{Cluster, ClusterOptions, wait};
+use pgha_harness::{Cluster, ClusterOptions, http, wait};
+use tokio::net::unix::pipe;
 
-use crate::helpers::{TIMEOUT, kill_primary, set, skip_if_missing, until_logged};
+use crate::helpers::{TIMEOUT, kill_primary, set, skip_if_missing, third, until_logged};
 
 /// PgBouncer's path on Debian.
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
@@ -168,6 +171,41 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
             "a session continued over a failover"
         );
     }
+    cluster.finish();
+    Ok(())
+}
+
+/// The pooler's task stands for any feature that blocks its thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_features_do_not_delay_a_failover() -> anyhow::Result<()> {
+    if skip_if_missing("stalled_features_do_not_delay_a_failover", PGBOUNCER) {
+        return Ok(());
+    }
+    let mut ports = Ports::reserve()?;
+    let (mut cluster, ..) = start_with_poolers(&mut ports).await?;
+    // Reading a FIFO blocks while it is open for writing, like a file on a hung disk.
+    let (mut files, mut writers) = (Vec::new(), Vec::new());
+    for member in &cluster.members {
+        let file = member.directory.join("run/pool-read-write/pgbouncer.ini");
+        let fifo = file.with_extension("fifo");
+        nix::unistd::mkfifo(&fifo, Mode::from_bits_truncate(0o644))?;
+        std::fs::rename(fifo, &file)?;
+        files.push(file);
+    }
+    for file in &files {
+        let open = || async { Ok(pipe::OpenOptions::new().open_sender(file)?) };
+        writers.push(wait::until("the sidecar to read the file", TIMEOUT, open).await?);
+    }
+    let metrics = http::get(cluster.members[0].addresses.http, "/metrics");
+    let metrics = tokio::time::timeout(Duration::from_millis(300), metrics).await;
+    ensure!(metrics.is_err(), "the features are not stalled");
+
+    let old = cluster.primary().await?;
+    let new = kill_primary(&mut cluster, &old).await?;
+    let port = cluster.read_write(&third(&cluster, &old, &new)?)?;
+    port.run("CREATE TABLE notes (i int)").await?;
+    let check = http::get(cluster.member(&new)?.addresses.http, "/primary").await?;
+    ensure!(check.status == 200, "{check:?}");
     cluster.finish();
     Ok(())
 }

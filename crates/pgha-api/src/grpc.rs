@@ -1,5 +1,6 @@
-//! The gRPC port. A dedicated thread serves the members: it answers lease renewals itself and
-//! forwards everything else to the main runtime. The main runtime serves operators.
+//! The gRPC port. A dedicated thread serves the members' connections and answers lease renewals
+//! itself. The core runtime serves operators' connections. Both pass every other call to the runtime
+//! that it belongs to.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -27,12 +28,12 @@ use pgha_proto::v1::upgrade_server::UpgradeServer;
 use pgha_raft::RaftService;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::Features;
+use crate::dispatch::run_on;
 use crate::services::{
     AdminService, MemberService, ObjectsService, OperateService, execute_on_leader,
 };
@@ -43,7 +44,33 @@ const STREAMS_MAX: u32 = 256;
 /// Connections that may wait to be served.
 const WAITING_MAX: usize = 64;
 
-/// Starts the thread.
+/// The calls that run on the core runtime: those that decisions depend on, and those that an
+/// operator needs in an outage. They must not block. All others run on the feature runtime.
+const CORE_CALLS: &[&str] = &[
+    "Raft/Append",
+    "Raft/Vote",
+    "Raft/PreVote",
+    "Raft/InstallSnapshot",
+    "Raft/Elect",
+    "Member/Hello",
+    "Member/Form",
+    "Member/Rejoin",
+    "Member/Watch",
+    "Member/Release",
+    "Admin/Status",
+    "Admin/MemberStatus",
+    "Admin/History",
+    "Admin/Explain",
+    "Admin/Switchover",
+    "Admin/Failover",
+    "Admin/Quorum",
+    "Admin/RecoverQuorum",
+    "Operate/Operations",
+    "Operate/Settled",
+    "Operate/Track",
+];
+
+/// Starts the thread. Must be called on the core runtime.
 pub fn start(
     listener: TcpListener,
     context: &Arc<Context>,
@@ -51,12 +78,12 @@ pub fn start(
     raft: RaftService,
     lease: LeaseSlot,
 ) -> anyhow::Result<()> {
-    let main = Handle::current();
+    let core = Handle::current();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let thread = std::thread::Builder::new().name("lease-grantor".to_owned());
-    let routes = routes(context, features, raft, lease, &main);
+    let routes = routes(context, features, raft, lease, &core);
     let (others, operators) = mpsc::channel(WAITING_MAX);
     context
         .node
@@ -72,7 +99,7 @@ pub fn start(
         let (members, served) = mpsc::channel(WAITING_MAX);
         tokio::select! {
             served = serve(routes, served) => served.context("the gRPC server failed"),
-            () = access::accept_connections(listener, access, main, members, others) => Ok(()),
+            () = access::accept_connections(listener, access, core, members, others) => Ok(()),
         }
     };
     thread.spawn(move || {
@@ -92,7 +119,7 @@ fn routes(
     features: &Arc<Features>,
     raft: RaftService,
     lease: LeaseSlot,
-    main: &Handle,
+    core: &Handle,
 ) -> Routes {
     let access = &context.node.access;
     let member = MemberServer::new(MemberService {
@@ -129,22 +156,19 @@ fn routes(
         .add_service(Authorized::new(objects, access))
         .add_service(Authorized::new(backup, access));
     let others = others.into_axum_router();
-    let others = others.layer(middleware::from_fn_with_state(main.clone(), on_main));
+    let runtimes = (core.clone(), features.runtime.clone());
+    let others = others.layer(middleware::from_fn_with_state(runtimes, dispatch));
     Routes::from(others).add_service(Authorized::new(LeaseServer::new(lease), access))
 }
 
-/// Runs the handler on the main runtime. The lease thread only does its IO.
-async fn on_main(State(main): State<Handle>, request: Request, next: Next) -> Response {
-    join_handler(main.spawn(next.run(request))).await
-}
-
-/// A handler is canceled or panics only when the process exits. Its change may have taken effect,
-/// so the caller gets a closed connection: it would take an error for a refusal.
-async fn join_handler<T>(handler: JoinHandle<T>) -> T {
-    match handler.await {
-        Ok(answer) => answer,
-        Err(_) => std::future::pending().await,
-    }
+async fn dispatch(
+    State((core, features)): State<(Handle, Handle)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let call = request.uri().path().trim_start_matches("/pgha.v1.");
+    let is_core = CORE_CALLS.contains(&call);
+    run_on(if is_core { &core } else { &features }, request, next).await
 }
 
 async fn serve(
@@ -157,17 +181,4 @@ async fn serve(
         .add_routes(routes)
         .serve_with_incoming(ReceiverStream::new(connections))
         .await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_canceled_handler_gives_no_answer() {
-        let handler = tokio::spawn(std::future::pending::<()>());
-        handler.abort();
-        let answer = tokio::time::timeout(Duration::from_millis(50), join_handler(handler));
-        assert!(answer.await.is_err());
-    }
 }

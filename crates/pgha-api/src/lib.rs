@@ -5,6 +5,7 @@
     reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
+mod dispatch;
 pub mod grpc;
 pub mod http;
 pub mod services;
@@ -19,10 +20,13 @@ use pgha_backup::Backups;
 use pgha_health::HealthMonitor;
 use pgha_node::context::Context;
 use pgha_notify::Targets;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// The state of the features that the API serves.
 pub struct Features {
+    /// Runs the features' tasks and request handlers, apart from the agent and Raft.
+    pub runtime: Handle,
     pub health: Arc<HealthMonitor>,
     /// `None` without a backup repository.
     pub backups: Option<Arc<Backups>>,
@@ -30,9 +34,10 @@ pub struct Features {
 }
 
 impl Features {
-    pub fn new(context: &Context) -> Arc<Self> {
+    pub fn new(context: &Context, runtime: Handle) -> Arc<Self> {
         let notify_targets = watch::Sender::default();
         Arc::new(Self {
+            runtime,
             health: HealthMonitor::new(&context.node, &context.gate, notify_targets.subscribe()),
             backups: Backups::new(&context.node.config),
             notify_targets,

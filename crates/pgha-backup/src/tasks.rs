@@ -1,6 +1,6 @@
-//! Runs this crate's tasks so that they cannot hold up the agent.
+//! Runs this crate's tasks so that they cannot hold up other features, or the agent during a clone.
 //!
-//! The sidecar has one worker thread, and nearly every step of a backup or restore waits for a disk.
+//! Each runtime has one worker thread, and nearly every step of a backup or restore waits for a disk.
 //! Every entry point therefore goes through this module, and the code behind it may block.
 //! `clippy.toml` forbids the other ways to start a task.
 
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    #[expect(clippy::disallowed_methods, reason = "it stands for the agent")]
+    #[expect(clippy::disallowed_methods, reason = "it stands for another feature")]
     async fn a_blocked_task_leaves_the_worker_free() {
         let ((release, released), (finish, finished)) = (mpsc::channel(), mpsc::channel());
         spawn(async move {

@@ -38,9 +38,8 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
     }
 }
 
-/// Runs work that may block on a disk. Only the calling task waits: the thread's other tasks,
-/// including Raft's, move to another thread. A stalled data disk must not make the member
-/// unresponsive.
+/// Runs work that may block on a disk. Only the calling task waits: the other tasks of its runtime
+/// move to another thread.
 pub fn blocking_io<T>(work: impl FnOnce() -> T) -> T {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {

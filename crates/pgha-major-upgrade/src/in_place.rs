@@ -104,7 +104,7 @@ async fn stop_at(
     let end = clone.position().await?;
     clone.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let binaries = work_dir.server.installation();
-    let control = blocking_io(|| ControlData::read(&binaries, &work_dir.clone_directory()))?;
+    let control = ControlData::read(&binaries, &work_dir.clone_directory())?;
     Ok(StopPosition {
         timeline: control.timeline,
         checkpoint: control.checkpoint,

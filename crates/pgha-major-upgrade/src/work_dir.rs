@@ -130,7 +130,7 @@ impl<'a> WorkDir<'a> {
         let directory = self.directory();
         shadow_directory::major_version(&directory)
             .filter(|major| *major == binaries.version.major)?;
-        blocking_io(|| ControlData::read(binaries, &directory)).ok()
+        ControlData::read(binaries, &directory).ok()
     }
 
     pub(crate) fn identifier(&self, binaries: &Installation) -> Option<SystemIdentifier> {

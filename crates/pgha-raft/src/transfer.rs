@@ -60,7 +60,9 @@ impl RaftNode {
             return Err(TransferError::NotVoter(to));
         };
         let end = clock::now() + extend_for_election(core, deadline);
-        let outcome = try_until(core, to, peer, end).await;
+        let (core, peer) = (core.clone(), peer.clone());
+        let attempts = async move { try_until(&core, to, &peer, end).await };
+        let outcome = self.on_own_runtime(attempts).await?;
         outcome.map_err(|reason| TransferError::TimedOut {
             to,
             waited: deadline,

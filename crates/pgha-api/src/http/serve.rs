@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{self, Next};
+use axum::response::Response;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -18,12 +21,14 @@ use pgha_runtime::watched_files::WatchedFiles;
 use pgha_tls::{Https, MaybeTls, ServerCertificate};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::slot::ConnectionSlot;
 use super::{HttpState, Tokens, router, ui, with_patroni_paths};
 use crate::Features;
+use crate::dispatch::run_on;
 
 /// Maximum concurrent clients. Further ones wait to be accepted.
 const CLIENTS_MAX: usize = 128;
@@ -103,6 +108,10 @@ pub fn start(
     let web_ui = ui::open(context, features, tokens.clone());
     // Merged the other way round, unknown paths would be answered without a token.
     let router = web_ui.merge(router(HttpState::new(context, features), tokens));
+    let router = router.layer(middleware::from_fn_with_state(
+        features.runtime.clone(),
+        dispatch,
+    ));
     let port = Port {
         router: with_patroni_paths(router),
         https: https(context)?,
@@ -111,6 +120,17 @@ pub fn start(
     let accept = port.accept(tokio::net::TcpListener::from_std(listener)?, CLIENTS_MAX);
     context.node.supervise("HTTP server", accept);
     Ok(())
+}
+
+/// Metrics and the web UI's data come from features. Health checks and the status stay on the core
+/// runtime.
+async fn dispatch(State(features): State<Handle>, mut request: Request, next: Next) -> Response {
+    if !["/metrics", "/ui/data"].contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    // A stalled handler must not keep the permit after its client has left.
+    request.extensions_mut().remove::<ConnectionSlot>();
+    run_on(&features, request, next).await
 }
 
 fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {

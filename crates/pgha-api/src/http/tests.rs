@@ -26,7 +26,10 @@ use crate::Features;
 fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
     let context = context(dir);
     with_patroni_paths(router(
-        HttpState::new(&context, &Features::new(&context)),
+        HttpState::new(
+            &context,
+            &Features::new(&context, tokio::runtime::Handle::current()),
+        ),
         tokens,
     ))
 }

@@ -151,7 +151,7 @@ impl Conversion<'_> {
     /// Creates an empty cluster of the new version, with the configuration files of `like`.
     async fn init_new_cluster(&self, like: &Path) -> Result<PathBuf, ShadowError> {
         let new = shadow_directory::scratch(self.data_dir, "new");
-        let control = blocking_io(|| ControlData::read(self.from, like))?;
+        let control = ControlData::read(self.from, like)?;
         let mut initdb = pg_command(self.to, "initdb", &self.ensure_work_dir()?);
         initdb
             .arg("--pgdata")

@@ -268,7 +268,7 @@ impl Shadow {
     ) -> Result<(), ShadowError> {
         sql::publish::drop_slots_matching(&self.session().await?, |_| true).await?;
         self.stop().await?;
-        let control = blocking_io(|| ControlData::read(installation, directory))?;
+        let control = ControlData::read(installation, directory)?;
         let mut reset = pg_command(installation, "pg_resetwal", directory);
         reset
             .arg(format!("--epoch={epoch}"))

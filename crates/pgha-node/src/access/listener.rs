@@ -35,11 +35,11 @@ const MAX_CONNECTIONS_PER_HOST: usize = 128;
 pub(crate) type ConnectionQueue = mpsc::Sender<io::Result<IncomingConnection>>;
 
 /// Accepts connections on the gRPC port. Members' connections go to `members`, the rest to
-/// `others`. Handshakes run on `main` to keep them off the thread that answers lease renewals.
+/// `others`. Handshakes run on `core` to keep them off the thread that answers lease renewals.
 pub async fn accept_connections(
     listener: TcpListener,
     access: Arc<Access>,
-    main: Handle,
+    core: Handle,
     members: ConnectionQueue,
     others: ConnectionQueue,
 ) {
@@ -64,7 +64,7 @@ pub async fn accept_connections(
         } else if let Some(permit) = limits.try_acquire(address.ip()) {
             let access = Arc::clone(&access);
             let (members, others) = (members.clone(), others.clone());
-            main.spawn(async move {
+            core.spawn(async move {
                 let handshake = access.handshake(stream, address, is_trusted, permit);
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok((link, true))) => drop(members.send(Ok(link)).await),

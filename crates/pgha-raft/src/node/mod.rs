@@ -12,8 +12,9 @@ use openraft::{LinearizerOption, ReadPolicy};
 use pgha_core::{Applied, Command, Generation, Level, MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::clock::{self, HEARTBEAT_INTERVAL};
 use crate::core::{Core, Leader, ProposeError, check_leadership};
@@ -39,7 +40,8 @@ pub struct RaftNode {
     service: RaftService,
     changes: ChangeQueue,
     /// Held while a command is written in parts, because the next one would abort it.
-    parts: Mutex<()>,
+    parts: Arc<Mutex<()>>,
+    runtime: Handle,
     roles: watch::Receiver<RoleView>,
     fatal: watch::Receiver<Option<RaftFailure>>,
     tasks: Vec<JoinHandle<()>>,
@@ -67,43 +69,32 @@ impl RaftNode {
         deadline: Duration,
     ) -> Result<Applied, ProposeError> {
         let entries = command.into_entries(level)?;
-        let _alone = match entries.len() {
-            1 => None,
-            _ => Some(self.parts.lock().await),
-        };
-        for entry in entries {
-            if let Err(refusal) = self.write(entry, deadline).await? {
-                return Ok(Err(refusal));
+        let (core, parts) = (Arc::clone(&self.core), Arc::clone(&self.parts));
+        self.on_own_runtime(async move {
+            let _alone = match entries.len() {
+                1 => None,
+                _ => Some(parts.lock().await),
+            };
+            for entry in entries {
+                if let Err(refusal) = write(&core, entry, deadline).await? {
+                    return Ok(Err(refusal));
+                }
             }
-        }
-        Ok(Ok(()))
+            Ok(Ok(()))
+        })
+        .await?
     }
 
-    async fn write(&self, command: Command, deadline: Duration) -> Result<Applied, ProposeError> {
-        let core = &self.core;
-        let written = async {
-            let _shared = core.proposals.read().await;
-            check_leadership(core)?;
-            core.await_first_ack().await;
-            Ok::<_, ProposeError>(core.raft.client_write(command).await)
-        };
-        let outcome = match tokio::time::timeout(self.extend_timeout(deadline), written).await {
-            Ok(outcome) => Ok(outcome?),
-            Err(elapsed) => Err(elapsed),
-        };
-        match outcome {
-            Ok(Ok(response)) => Ok(response.data),
-            Err(_) => Err(ProposeError::TimedOut(deadline)),
-            Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
-            // A command that this member refused is treated like one that a new leader's entries
-            // replaced in the log, which is the worse case.
-            Ok(Err(RaftError::APIError(
-                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
-            ))) => Err(ProposeError::LeadershipLost {
-                leader: core.leader(),
-            }),
-            Ok(Err(RaftError::APIError(error))) => Err(ProposeError::Fatal(error.to_string())),
-        }
+    /// Runs work that holds Raft's locks on Raft's runtime, because the caller's may stall. Dropping
+    /// the future cancels the work.
+    pub(crate) async fn on_own_runtime<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        let mut task = JoinSet::new();
+        task.spawn_on(work, &self.runtime);
+        let outcome = task.join_next().await.and_then(Result::ok);
+        outcome.ok_or_else(|| ProposeError::Fatal("the process is exiting".to_owned()))
     }
 
     /// Uses a new address for the member with this store, until the membership is updated.
@@ -287,6 +278,33 @@ impl RaftNode {
         for task in &self.tasks {
             task.abort();
         }
+    }
+}
+
+async fn write(core: &Core, command: Command, deadline: Duration) -> Result<Applied, ProposeError> {
+    let written = async {
+        let _shared = core.proposals.read().await;
+        check_leadership(core)?;
+        core.await_first_ack().await;
+        Ok::<_, ProposeError>(core.raft.client_write(command).await)
+    };
+    let wait = core.pace(clock::now()).commit_timeout(deadline);
+    let outcome = match tokio::time::timeout(wait, written).await {
+        Ok(outcome) => Ok(outcome?),
+        Err(elapsed) => Err(elapsed),
+    };
+    match outcome {
+        Ok(Ok(response)) => Ok(response.data),
+        Err(_) => Err(ProposeError::TimedOut(deadline)),
+        Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
+        // A command that this member refused is treated like one that a new leader's entries
+        // replaced in the log, which is the worse case.
+        Ok(Err(RaftError::APIError(
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+        ))) => Err(ProposeError::LeadershipLost {
+            leader: core.leader(),
+        }),
+        Ok(Err(RaftError::APIError(error))) => Err(ProposeError::Fatal(error.to_string())),
     }
 }
 

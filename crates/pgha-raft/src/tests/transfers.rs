@@ -1,11 +1,12 @@
 //! Raft leadership transfers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use pgha_core::RaftId;
 
-use super::harness::Cluster;
+use super::harness::{Cluster, WAIT_TIMEOUT, command};
 use crate::{MembershipChange, ProposeError, TransferError};
 
 fn transfer_repeatedly(size: u64, rounds: u64) {
@@ -123,4 +124,18 @@ fn concurrent_commands_do_not_break_transfer() {
     assert!(taken > rounds, "only {taken} commands were taken");
     // A busy machine may cause an extra election; a failed transfer ends the loop early.
     assert_eq!(moved, rounds, "the lead went elsewhere");
+}
+
+#[test]
+fn a_stalled_proposer_does_not_block_a_transfer() {
+    let (cluster, leader) = Cluster::with_leader();
+    let mut stalled = Box::pin(cluster.node(leader).propose(command("x"), WAIT_TIMEOUT));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let entered = runtime.enter();
+    let _ = stalled
+        .as_mut()
+        .poll(&mut Context::from_waker(Waker::noop()));
+    drop(entered);
+    let moved = cluster.transfer(leader, leader % 3 + 1, Duration::from_secs(5));
+    assert!(moved.is_ok(), "{moved:?}");
 }

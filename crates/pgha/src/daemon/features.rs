@@ -13,12 +13,16 @@ use pgha_notify::{ProblemSource, Problems};
 use pgha_proxy::PoolerFence;
 use pgha_routing::{Routing, pooler};
 
-/// Starts the tasks that run until the process exits. The agent must already accept events.
+use crate::container::secret;
+
+/// Starts the tasks on the feature runtime, where they run until the process exits. The agent must
+/// already accept events.
 pub(super) fn start(
     context: &Arc<Context>,
     features: &Features,
     pooler_fence: &Arc<PoolerFence>,
 ) -> anyhow::Result<Arc<Routing>> {
+    let _entered = features.runtime.enter();
     let (node, health) = (&context.node, &features.health);
     let routing = Arc::new(Routing {
         node: Arc::clone(node),
@@ -61,6 +65,7 @@ pub(super) fn start(
         pgha_backup::start(node, backups)?;
     }
     failover_drill::start_drill_scheduler(health);
+    secret::watch(context);
     Ok(routing)
 }
 

@@ -12,12 +12,12 @@ mod peer_quorum;
 mod ports;
 mod replace;
 mod retire_store;
+mod runtimes;
 mod shutdown;
 mod stall;
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_api::Features;
@@ -37,13 +37,14 @@ use pgha_notify::log_primary_changes;
 use pgha_raft::RaftNode;
 use pgha_routing::{pooler, virtual_ip};
 use pgha_runtime::logging;
+use tokio::runtime::Handle;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
-use crate::container::secret;
 use claim::Claimed;
 use group::{Lease, RaftGroup};
 use ports::Frontend;
+use runtimes::Runtimes;
 
 /// Runs the sidecar until shutdown or a fatal error.
 pub(crate) fn run(config: Config) -> ExitCode {
@@ -58,17 +59,12 @@ pub(crate) fn run(config: Config) -> ExitCode {
     pgha_proxy::raise_file_limit();
     pgha_guard::limit_allocator();
     pgha_runtime::resident::keep();
-    // One worker: it is idle nearly all the time, and a second one only means that each message
-    // wakes two threads. Leases, ports and disk have threads of their own.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build();
-    let runtime = match runtime.context("could not start runtime threads") {
-        Ok(runtime) => runtime,
+    let runtimes = match Runtimes::start().context("could not start runtime threads") {
+        Ok(runtimes) => runtimes,
         Err(error) => return log_failure(&error).into(),
     };
-    let outcome = runtime.block_on(serve(Arc::new(config)));
+    let served = serve(Arc::new(config), runtimes.features.handle().clone());
+    let outcome = runtimes.core.block_on(served);
     let code = outcome.map_or_else(|error| log_failure(&error), |()| 0);
     // A task still waiting for the disk panics when it finds the timers gone. The shutdown was
     // clean by then, so keep the exit code.
@@ -76,7 +72,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
         logging::shutdown();
         std::process::exit(code.into());
     }));
-    runtime.shutdown_timeout(Duration::from_millis(200));
+    runtimes.shut_down();
     code.into()
 }
 
@@ -86,7 +82,8 @@ fn log_failure(error: &anyhow::Error) -> u8 {
     1
 }
 
-async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
+/// Runs on the core runtime, as do the tasks that it spawns.
+async fn serve(config: Arc<Config>, feature_runtime: Handle) -> anyhow::Result<()> {
     let started = clock::now();
     // Install signal handlers first. Without them a shutdown request kills this process, and an
     // earlier sidecar's PostgreSQL may be slow to stop.
@@ -103,7 +100,16 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         "SIGHUP",
         shutdown::reload_on_sighup(reload, Arc::clone(&context)),
     );
-    let outcome = run_member(&context, claimed, shutdown, repeated_shutdown, replacement).await;
+    let features = Features::new(&context, feature_runtime);
+    let outcome = run_member(
+        &context,
+        features,
+        claimed,
+        shutdown,
+        repeated_shutdown,
+        replacement,
+    )
+    .await;
     // However early this process exits, the next one must not find a half-stopped PostgreSQL.
     let left = leftovers.finish().await;
     pgha_major_upgrade::stop(&context.node).await;
@@ -114,6 +120,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
 /// Runs this member on the claimed node until shutdown.
 async fn run_member(
     context: &Arc<Context>,
+    features: Arc<Features>,
     claimed: Claimed,
     shutdown: watch::Receiver<bool>,
     repeated_shutdown: watch::Receiver<u64>,
@@ -124,7 +131,6 @@ async fn run_member(
     }
     let (node, config) = (&context.node, &context.node.config);
     let is_new = claimed.is_new();
-    let features = Features::new(context);
     let pooler_fence = claimed.bound.ports.pooler_fence();
     let frontend = Frontend::open(context, &features, claimed.bound)?;
     liveness::start(context, shutdown.clone());
@@ -201,7 +207,11 @@ async fn run_member(
     );
     context.node.set_agent(agent.events());
     let routing = features::start(context, &features, &pooler_fence)?;
-    secret::watch(context);
+    node.supervise(
+        "feature monitor",
+        runtimes::watch_features(features.runtime.clone(), Arc::clone(node)),
+    );
+    // On the core runtime, because callbacks may redirect clients.
     let callbacks = Callbacks::start(&context.node);
     let _virtual_ip = virtual_ip::start(&routing)?;
     node.supervise(

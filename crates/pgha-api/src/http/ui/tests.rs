@@ -29,7 +29,11 @@ async fn a_browser_asks_for_the_token_as_a_password() {
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("own file");
     let tokens = Arc::new(Tokens::read(&file).expect("a token"));
     let context = context(&dir);
-    let router = open(&context, &Features::new(&context), Some(tokens));
+    let router = open(
+        &context,
+        &Features::new(&context, tokio::runtime::Handle::current()),
+        Some(tokens),
+    );
     let paths = FILES.iter().map(|(path, ..)| *path);
     for path in paths.chain(["/ui/data"]) {
         let (head, _) = get(&router, path, "").await;
@@ -48,7 +52,11 @@ async fn a_browser_asks_for_the_token_as_a_password() {
 async fn a_member_without_a_cluster_reports_what_it_waits_for() {
     let dir = tempfile::tempdir().expect("a directory");
     let context = context(&dir);
-    let router = open(&context, &Features::new(&context), None);
+    let router = open(
+        &context,
+        &Features::new(&context, tokio::runtime::Handle::current()),
+        None,
+    );
     let (head, body) = get(&router, "/ui/data", "").await;
     assert_eq!(head.status, StatusCode::OK);
     let data: Value = serde_json::from_str(&body).expect("JSON");
