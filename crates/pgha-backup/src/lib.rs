@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, Result, bail};
 use parking_lot::{Mutex, MutexGuard};
 use pgha_config::{BackupConfig, Config};
 use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
@@ -64,7 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub type BoxedProgressFn = Box<ProgressFn<'static>>;
 
 /// Runs a command's future to completion and returns the process exit code.
-fn run_main(job: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+fn run_main(job: impl Future<Output = Result<()>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -203,10 +203,10 @@ impl Backups {
     }
 
     /// Marks a job as running. Fails if another one is running on this member.
-    pub fn begin_job(self: &Arc<Self>, text: &str) -> Result<BackupJob, String> {
+    pub fn begin_job(self: &Arc<Self>, text: &str) -> Result<BackupJob> {
         let mut backup_state = self.state();
         if let Some(runs) = &backup_state.running_job {
-            return Err(format!("{runs}: wait for it to finish"));
+            bail!("{runs}: wait for it to finish");
         }
         backup_state.running_job = Some(text.to_owned());
         drop(backup_state);
@@ -300,7 +300,7 @@ impl Backups {
     }
 
     /// The cluster's WAL archive.
-    async fn archive(&self) -> Result<Archive, String> {
+    async fn archive(&self) -> Result<Archive> {
         let known = self
             .state()
             .stanza
@@ -323,7 +323,7 @@ impl Backups {
     }
 
     /// Queries the repository and caches the result.
-    async fn query_repository(&self, timeout: Duration) -> Result<Stanza, String> {
+    async fn query_repository(&self, timeout: Duration) -> Result<Stanza> {
         let result = self
             .tool
             .info(timeout)
@@ -331,9 +331,8 @@ impl Backups {
             .map_err(|failure| failure.text);
         let found = result.as_ref().ok().and_then(|stanza| stanza.system);
         if found.is_some_and(|found| self.state().former_systems.contains(&found)) {
-            return Err(
+            bail!(
                 "the stanza is still for the previous PostgreSQL version; the primary will upgrade it"
-                    .to_owned(),
             );
         }
         let result = result.and_then(|stanza| {
@@ -359,7 +358,7 @@ impl Backups {
         }
         drop(backup_state);
         self.report_changed.notify_one();
-        result
+        result.map_err(anyhow::Error::msg)
     }
 
     /// The backup state reported to the other members. Only the primary knows the state of
@@ -413,6 +412,12 @@ fn primary_state(node: &Node) -> Option<Arc<StateView>> {
     (is_open && joined.latest_reports().primary(&view)? == node.config.name).then_some(view)
 }
 
+/// The error and its causes, for a finding, a log line or a client.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn message(error: anyhow::Error) -> String {
+    format!("{error:#}")
+}
+
 fn time(seconds: i64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(seconds).unwrap_or_default()
 }
@@ -423,7 +428,7 @@ fn now() -> i64 {
 }
 
 /// Writes the pgBackRest configuration and starts this member's backup tasks.
-pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
+pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<()> {
     let written = conf::conf(&node.config, &backups.config).write();
     written.with_context(|| {
         format!(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::archive::failing_since;
 use pgha_pgbackrest::{Backup, Stanza};
@@ -22,18 +23,14 @@ pub(crate) async fn list(
     backups: &Backups,
     joined: &Joined,
     request: v1::ListBackupsRequest,
-) -> Result<v1::ListBackupsReply, String> {
+) -> Result<v1::ListBackupsReply> {
     backups.set_cluster(&joined.raft.state().borrow().state);
     let stanza = match request.skip_repository {
         true => Ok(Stanza::default()),
         false => backups.query_repository(REPOSITORY_TIMEOUT).await,
     };
-    let stanza = stanza.map_err(|why| {
-        format!(
-            "cannot use backup repository {}: {why}",
-            backups.config.repository
-        )
-    })?;
+    let stanza = stanza
+        .with_context(|| format!("cannot use backup repository {}", backups.config.repository))?;
     let scanned = match stanza.backups.is_empty() {
         true => Ok(Coverage::default()),
         false => windows::scan(node, backups).await,
@@ -81,7 +78,7 @@ pub(crate) async fn list(
     let unknown = scanned
         .as_ref()
         .err()
-        .map(|why| format!("could not determine the recovery windows: {why}"));
+        .map(|why| format!("could not determine the recovery windows: {why:#}"));
     // The primary reports this until it knows that the archived WAL is its own.
     let is_foreign = known.iter().any(|(_, backup)| backup.is_unclaimed);
     let window = |it: Window| v1::RecoveryWindow {
@@ -122,22 +119,20 @@ pub(crate) async fn list(
 }
 
 /// Writes a WAL file and waits until the repository has it.
-pub(crate) async fn check(
-    node: &Node,
-    backups: &Backups,
-    is_operator: bool,
-) -> Result<String, String> {
+pub(crate) async fn check(node: &Node, backups: &Backups, is_operator: bool) -> Result<String> {
     // A repository that was just repaired may lack the cluster's stanza.
     if !backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
-        check::lost_repository_error(backups).map_or(Ok(()), Err)?;
+        if let Some(why) = check::lost_repository_error(backups) {
+            bail!(why);
+        }
         check::create_stanza(backups).await?;
     }
     backups.repository_changed.notify_one();
     wait_until_archiving(node, backups, is_operator).await?;
     let checked = backups.tool.run("check", &[], |_| {}).await;
     checked.map_err(|failure| match failing_since(&backups.config.directory) {
-        Some((_, why)) => format!("{}: {why}", failure.text),
-        None => failure.text,
+        Some((_, why)) => anyhow!("{failure}: {why}"),
+        None => failure.into(),
     })?;
     let repository = &backups.config.repository;
     Ok(format!(
@@ -150,7 +145,7 @@ pub(crate) async fn check_continuity(
     node: &Node,
     backups: &Backups,
     on_progress: &BoxedProgressFn,
-) -> Result<(), String> {
+) -> Result<()> {
     *backups.scan_cache.lock().await = ScanCache::default();
     let Some(problem) = windows::scan(node, backups).await?.problem else {
         return Ok(());
@@ -169,7 +164,5 @@ pub(crate) async fn check_continuity(
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(format!(
-        "{problem}; `pgha-ctl backup list` shows the full backup that follows it"
-    ))
+    bail!("{problem}; `pgha-ctl backup list` shows the full backup that follows it")
 }

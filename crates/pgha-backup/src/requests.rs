@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use pgha_core::MemberName;
 use pgha_node::context::Node;
 use pgha_proto::v1;
@@ -15,7 +16,7 @@ use crate::BoxedProgressFn;
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Asks the primary to archive all WAL written so far.
-pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(), String> {
+pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<()> {
     let request = v1::RunBackupRequest {
         what: What::Check.into(),
         ..v1::RunBackupRequest::default()
@@ -24,7 +25,7 @@ pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(),
     let archived = run_on(node, primary, request, &on_progress);
     let archived = tokio::time::timeout(ARCHIVE_TIMEOUT, archived).await;
     archived
-        .map_err(|_| format!("timed out waiting for {primary} to archive its WAL"))?
+        .map_err(|_| anyhow!("timed out waiting for {primary} to archive its WAL"))?
         .map(drop)
 }
 
@@ -34,33 +35,38 @@ pub(crate) async fn run_on(
     name: &MemberName,
     request: v1::RunBackupRequest,
     on_progress: &BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     /// A member that sends nothing for this long is considered gone.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
     let joined = node
         .joined()
-        .ok_or("this member has not joined a cluster yet")?;
-    let to_message = |status: Status| status.message().to_owned();
+        .context("this member has not joined a cluster yet")?;
     let mut stream = joined
         .forward(name, request)
         .await
-        .map_err(to_message)?
+        .map_err(refusal)?
         .into_inner();
     loop {
         let next = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
         let progress = next
-            .map_err(|_| "the member stopped reporting progress")?
-            .map_err(to_message)?;
+            .map_err(|_| anyhow!("the member stopped reporting progress"))?
+            .map_err(refusal)?;
         let progress =
-            progress.ok_or("the member closed the connection without reporting a result")?;
+            progress.context("the member closed the connection without reporting a result")?;
         if !progress.text.is_empty() {
             on_progress(progress.text);
         }
         if let Some(outcome) = progress.outcome {
             return match outcome.kind() {
                 Outcome::Done => Ok(outcome.text),
-                _ => Err(outcome.text),
+                _ => bail!(outcome.text),
             };
         }
     }
+}
+
+/// Another member's error, without the gRPC code and metadata.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn refusal(status: Status) -> anyhow::Error {
+    anyhow!("{}", status.message())
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use pgha_core::operation::{OutcomeKind, Record};
 use pgha_core::{MemberKind, MemberName};
 use pgha_node::access;
@@ -29,7 +30,7 @@ use crate::restore::accept;
 use crate::restore::preview;
 use crate::schedule::create::{self, Plan, RemotePrimary};
 use crate::schedule::restore_test;
-use crate::{Backups, BoxedProgressFn, list, tasks};
+use crate::{Backups, BoxedProgressFn, list, message, tasks};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -162,9 +163,12 @@ async fn run(
     backups: Arc<Backups>,
     request: v1::RunBackupRequest,
     on_progress: BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let kind = Some(request.kind.as_str()).filter(|kind| !kind.is_empty());
-    let kind = kind.map(str::parse).transpose()?;
+    let kind = kind
+        .map(str::parse)
+        .transpose()
+        .map_err(anyhow::Error::msg)?;
     let what = request.what();
     match (what, request.primary.zip(request.primary_data_dir)) {
         (What::Backup, None) => {
@@ -198,10 +202,14 @@ async fn run(
             found.map(|()| String::new())
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
-        (What::Place, _) => preview::compat::place_restore(&node, &backups).await,
-        (What::GiveUp, _) => preview::cancel_restore(&node, &backups).await,
+        (What::Place, _) => preview::compat::place_restore(&node, &backups)
+            .await
+            .map_err(anyhow::Error::msg),
+        (What::GiveUp, _) => preview::cancel_restore(&node, &backups)
+            .await
+            .map_err(anyhow::Error::msg),
         (What::Restore | What::Accept | What::Unspecified, _) => {
-            Err("this member does not recognize the requested backup operation".to_owned())
+            bail!("this member does not recognize the requested backup operation")
         }
     }
 }
@@ -224,13 +232,15 @@ impl Backup for BackupService {
         let (backups, joined) = (self.backups()?, self.node.require_joined()?);
         let listed = list::list(&self.node, backups, joined, request.into_inner());
         let listed = tasks::off_worker(listed).await;
-        Ok(Response::new(listed.map_err(Status::failed_precondition)?))
+        Ok(Response::new(listed.map_err(|why| {
+            Status::failed_precondition(message(why))
+        })?))
     }
 
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.node.accept(request)?;
         if request.passed_on_by.is_none() {
-            // Releases before 0.5.0 name no requester.
+            // Without a name, the request would pass for one that a member delegated.
             request.by = sender.audit_name(if request.by.is_empty() {
                 "unknown"
             } else {
@@ -280,7 +290,10 @@ impl Backup for BackupService {
                     What::Restore => {
                         preview::stage_restore(&node, &backups, &request, on_progress).await
                     }
-                    _ => run(node, backups, request, on_progress).await.into(),
+                    _ => run(node, backups, request, on_progress)
+                        .await
+                        .map_err(message)
+                        .into(),
                 }
             };
             let outcome = if let Some(task) = task {

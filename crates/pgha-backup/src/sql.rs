@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use pgha_core::Lsn;
 use pgha_node::postgres::LocalPostgres;
 use pgha_postgres::{Session, SessionError};
@@ -9,7 +10,7 @@ use pgha_postgres::{Session, SessionError};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far the local primary has flushed its WAL, and the size of a segment.
-pub(crate) async fn wal_end(server: &LocalPostgres) -> Result<(Lsn, u64), String> {
+pub(crate) async fn wal_end(server: &LocalPostgres) -> Result<(Lsn, u64)> {
     let sql = "SELECT pg_catalog.pg_current_wal_flush_lsn() AS lsn, bytes_per_wal_segment AS bytes \
                FROM pg_catalog.pg_control_init()";
     let read = async {
@@ -17,11 +18,10 @@ pub(crate) async fn wal_end(server: &LocalPostgres) -> Result<(Lsn, u64), String
             .await?
             .rows(sql, TIMEOUT)
             .await?;
-        Ok((rows.one()?.required("lsn")?, rows.one()?.required("bytes")?))
+        anyhow::Ok((rows.one()?.required("lsn")?, rows.one()?.required("bytes")?))
     };
-    read.await.map_err(|error: SessionError| {
-        format!("could not read the primary's WAL position: {error}")
-    })
+    read.await
+        .context("could not read the primary's WAL position")
 }
 
 /// Disables all subscriptions, and separates them from their slots on the publishers, which even

@@ -11,15 +11,14 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A file system operation failed.
 #[derive(Debug, thiserror::Error)]
-#[error("could not {action} {}: {source}", path.display())]
+#[error("could not {action} {}: {cause}", path.display())]
 pub struct FileError {
     /// What pgha tried to do.
     pub action: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// The OS error, or the check that failed.
-    #[source]
-    pub source: io::Error,
+    /// The OS error, or the check that failed. Not a `source`, which `{:#}` would print twice.
+    pub cause: io::Error,
 }
 
 /// Adds context to a file system error.
@@ -30,10 +29,10 @@ pub trait At<T> {
 
 impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
     fn at(self, action: &'static str, path: &Path) -> Result<T, FileError> {
-        self.map_err(|source| FileError {
+        self.map_err(|cause| FileError {
             action,
             path: path.to_owned(),
-            source: source.into(),
+            cause: cause.into(),
         })
     }
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use anyhow::{Context as _, Result};
 use pgha_data::existing::stored_slots;
 use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
@@ -42,13 +43,13 @@ pub fn catch_up(node: &Arc<Node>, backups: Option<&Arc<Backups>>) -> CatchUp {
     })
 }
 
-fn prepare(data_dir: &Path) -> Result<(), String> {
+fn prepare(data_dir: &Path) -> Result<()> {
     // Without it PostgreSQL would start as a primary.
-    pgha_data::prepare_standby(data_dir).map_err(|error| error.to_string())?;
-    drop_logical_slots(data_dir).map_err(|error| format!("could not drop a logical slot: {error}"))
+    pgha_data::prepare_standby(data_dir)?;
+    drop_logical_slots(data_dir).context("could not drop a logical slot")
 }
 
-async fn from_repository(node: &Node, backups: &Backups, job: &JobContext) -> Result<(), String> {
+async fn from_repository(node: &Node, backups: &Backups, job: &JobContext) -> Result<()> {
     tracing::info!(
         "this replica is only missing WAL: trying the backup repository before re-cloning"
     );

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, anyhow};
 use pgha_core::backlog::Backlog;
 use pgha_core::text::human_bytes;
 use pgha_data::files::{At, remove_durably};
@@ -44,11 +45,11 @@ pub(super) async fn restore(
     recovery: &Recovery,
     start: &RestoreStart,
     tablespaces: &BTreeMap<u32, PathBuf>,
-) -> Result<(), String> {
+) -> Result<()> {
     let backup = &start.backup;
     let (directory, label) = (&recovery.data_dir, &backup.label);
     let live = &job.worker.server().layout.data_dir;
-    let mut arguments = prepare(directory, live, tablespaces).map_err(|error| error.to_string())?;
+    let mut arguments = prepare(directory, live, tablespaces)?;
     for option in RESET {
         if !arguments
             .iter()
@@ -86,10 +87,10 @@ pub(super) async fn restore(
     let restored = recovery.tool.run("restore", &arguments, on_output).await;
     recovery.record_outcome(start, &restored).await;
     restored.map_err(|failure| match failure.is_damaged_backup() {
-        true => format!("backup {label} is damaged: {failure}"),
-        false => failure.text,
+        true => anyhow!("backup {label} is damaged: {failure}"),
+        false => failure.into(),
     })?;
-    write_atomically(&directory.join(COPIED_FILE), b"").map_err(|error| error.to_string())
+    Ok(write_atomically(&directory.join(COPIED_FILE), b"")?)
 }
 
 /// Prepares archive recovery, which unlike a standby fails at a missing file. No process may be

@@ -12,7 +12,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use pgha_core::{ClusterState, Lsn};
 use pgha_data::files::remove_durably;
 use pgha_data::swap::{COPIED_FILE, clear_staging, discard_overwritten};
@@ -31,7 +31,7 @@ use crate::recovery::target::check_continuous;
 use crate::recovery::{Purpose, Recovery};
 use crate::repository::wal::ArchivedWal;
 use crate::tasks::off_worker;
-use crate::{Backups, REPOSITORY_TIMEOUT};
+use crate::{Backups, REPOSITORY_TIMEOUT, message};
 use wal::{ReplayTarget, unless_cancelled};
 
 pub use catch_up::catch_up;
@@ -71,11 +71,7 @@ pub fn repository_cloner(node: &Arc<Node>, backups: &Arc<Backups>) -> Repository
 }
 
 /// The inner error is a reason to take a base backup instead.
-async fn run(
-    node: &Node,
-    backups: &Arc<Backups>,
-    job: &JobContext,
-) -> anyhow::Result<Result<(), String>> {
+async fn run(node: &Node, backups: &Arc<Backups>, job: &JobContext) -> Result<Result<(), String>> {
     let server = job.worker.server();
     let (layout, staging) = (&server.layout, staging_dir(&server.layout.data_dir));
     let is_overwritten =
@@ -95,7 +91,7 @@ async fn run(
         && !in_place
         && let Err(why) = unless_cancelled(job, check_size(backups)).await
     {
-        return Ok(Err(why));
+        return Ok(Err(message(why)));
     }
     if !in_place {
         check_replaceable(&layout.data_dir)?;
@@ -111,7 +107,7 @@ async fn run(
     };
     if !resumes {
         if let Err(why) = unless_cancelled(job, clone.check()).await {
-            return Ok(Err(format!("{why}; the data was not changed")));
+            return Ok(Err(format!("{why:#}; the data was not changed")));
         }
         clear_staging(&layout.data_dir)?;
         remove_durably(&layout.data_dir.join(COPIED_FILE))?;
@@ -135,12 +131,14 @@ async fn run(
     outcome
 }
 
-async fn check_size(backups: &Backups) -> Result<(), String> {
+async fn check_size(backups: &Backups) -> Result<()> {
     let stanza = backups.query_repository(QUERY_TIMEOUT).await?;
-    match stanza.backups.last().ok_or("there is no backup yet")?.bytes < backups.config.clone_min {
-        true => Err("the data is smaller than backup.clone_min".to_owned()),
-        false => Ok(()),
-    }
+    let newest = stanza.backups.last().context("there is no backup yet")?;
+    ensure!(
+        newest.bytes >= backups.config.clone_min,
+        "the data is smaller than backup.clone_min"
+    );
+    Ok(())
 }
 
 struct Cloner<'a> {
@@ -156,7 +154,7 @@ impl Cloner<'_> {
     }
 
     /// Checks, before anything is overwritten, that the repository has all that the clone needs.
-    async fn check(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<()> {
         self.backups.query_repository(QUERY_TIMEOUT).await?;
         let ReplayTarget { start, end } = ReplayTarget::find(self.node, self.backups).await?;
         self.check_backup(&start).await?;
@@ -175,15 +173,13 @@ impl Cloner<'_> {
     }
 
     /// Returns the tablespaces of a backup that a clone can start from.
-    async fn check_backup(&self, start: &RestoreStart) -> Result<BTreeMap<u32, PathBuf>, String> {
+    async fn check_backup(&self, start: &RestoreStart) -> Result<BTreeMap<u32, PathBuf>> {
         let label = &start.backup.label;
         if start.damage.affects(label) {
-            return Err(format!("backup {label} is damaged"));
+            bail!("backup {label} is damaged");
         }
         if start.backup.has_errors {
-            return Err(format!(
-                "backup {label} has corrupt pages: see `pgha-ctl doctor`"
-            ));
+            bail!("backup {label} has corrupt pages: see `pgha-ctl doctor`");
         }
         let tablespaces = self
             .backups
@@ -191,9 +187,7 @@ impl Cloner<'_> {
             .tablespaces(label, REPOSITORY_TIMEOUT)
             .await?;
         let current = wal::retry(|| async {
-            query_primary(self.job.worker.server(), &self.state(), TABLESPACE_OIDS)
-                .await
-                .map_err(|error| format!("{error:#}"))
+            query_primary(self.job.worker.server(), &self.state(), TABLESPACE_OIDS).await
         })
         .await?;
         // Replay would create it at its original location, on top of the old data's files.
@@ -203,14 +197,14 @@ impl Cloner<'_> {
             .all(|oid| tablespaces.contains_key(&oid))
         {
             true => Ok(tablespaces),
-            false => Err(format!(
-                "a tablespace was created after backup {label}: run `pgha-ctl backup now`"
-            )),
+            false => {
+                bail!("a tablespace was created after backup {label}: run `pgha-ctl backup now`")
+            }
         }
     }
 
     /// Advances until the data can stream, or until starting over would have been faster than retrying.
-    async fn complete(&self) -> anyhow::Result<Result<(), String>> {
+    async fn complete(&self) -> Result<Result<(), String>> {
         let directory = &self.recovery.data_dir;
         let (mut furthest, mut failing_since) = (None, Instant::now());
         loop {
@@ -221,7 +215,7 @@ impl Cloner<'_> {
             let why = match self.advance().await {
                 Ok(true) => return Ok(Ok(())),
                 Ok(false) => continue,
-                Err(why) => why,
+                Err(why) => message(why),
             };
             // The workers of pgBackRest outlive it.
             kill_processes_in(slice::from_ref(directory)).await?;
@@ -256,7 +250,7 @@ impl Cloner<'_> {
 
     /// Restores the files if necessary, and replays what is archived by then. Returns true if the
     /// primary has the rest.
-    async fn advance(&self) -> Result<bool, String> {
+    async fn advance(&self) -> Result<bool> {
         let (node, job, recovery) = (self.node, self.job, &self.recovery);
         let on_progress = |text| (job.progress)(text);
         let _running = unless_cancelled(job, async {
@@ -276,7 +270,7 @@ impl Cloner<'_> {
             };
             target = unless_cancelled(job, restore).await?;
         }
-        files::prepare_recovery(recovery).map_err(|error| error.to_string())?;
+        files::prepare_recovery(recovery)?;
         wal::replay(node, job, recovery, &target).await?;
         Ok(target.is_retained(node, self.state().settings.use_slots))
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_core::TimelineId;
@@ -43,26 +44,25 @@ pub(super) fn restore_command(server: &LocalPostgres) -> Option<String> {
 }
 
 /// Fails unless the data has advanced, so that an archive with a gap leads to a re-clone.
-pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String> {
+pub(super) async fn replay(job: &JobContext, command: &str) -> Result<()> {
     tracing::info!("this replica is only missing WAL: trying restore_command before re-cloning");
     let server = job.worker.server();
     let (data_dir, run_dir) = (&server.layout.data_dir, &server.layout.run_dir);
-    let control =
-        || ControlData::read(&server.installation(), data_dir).map_err(|it| it.to_string());
+    let control = || ControlData::read(&server.installation(), data_dir);
     let (before, log) = (control()?, run_dir.join("restore.log"));
-    let timeline = job.state.followed_timeline().ok_or("there is no primary")?;
+    let timeline = job
+        .state
+        .followed_timeline()
+        .context("there is no primary")?;
     let calls = run_dir.join("restore.calls");
-    fs::write(&calls, "").map_err(|error| format!("{}: {error}", calls.display()))?;
+    fs::write(&calls, "").with_context(|| calls.display().to_string())?;
     let mut postmaster = PrivatePostmaster::default();
-    postmaster
-        .raise_standby_limits(&server.installation(), data_dir)
-        .map_err(|error| error.to_string())?;
+    postmaster.raise_standby_limits(&server.installation(), data_dir)?;
     let line = conf_text([(RESTORE_COMMAND, &*recording(command, &calls))]);
-    let line = line.map_err(|error| format!("{RESTORE_COMMAND}: {error}"))?;
+    let line = line.context(RESTORE_COMMAND)?;
     postmaster
         .configure_privately(data_dir, &run_dir.join("restore.conf"), &line)
-        .and_then(|it| it.listen_privately(run_dir, &run_dir.join("restore.hba")))
-        .map_err(|error| error.to_string())?
+        .and_then(|it| it.listen_privately(run_dir, &run_dir.join("restore.hba")))?
         .detach_from_cluster()
         .supervise()
         .set("port", Purpose::CatchUp.port())
@@ -75,8 +75,7 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
         ]);
     let mut postgres = Command::new(server.installation().binary("postgres"));
     postgres.env_clear().envs(postgres_environment(data_dir));
-    let spawned = postmaster.spawn(postgres.kill_on_drop(true), data_dir, &log);
-    let mut postgres = spawned.map_err(|error| error.to_string())?;
+    let mut postgres = postmaster.spawn(postgres.kill_on_drop(true), data_dir, &log)?;
     let ended = unless_cancelled(job, watch(job, &mut postgres, &calls)).await;
     if let Some(pid) = postgres.id().and_then(|pid| i32::try_from(pid).ok()) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
@@ -86,10 +85,9 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
             .run_until_cancelled(timeout(STOP_TIMEOUT, postgres.wait()))
             .await;
     }
-    let killed = kill_processes_in(std::slice::from_ref(data_dir)).await;
-    killed.map_err(|error| error.to_string())?;
+    kill_processes_in(std::slice::from_ref(data_dir)).await?;
     let after = control()?;
-    remove_later_timelines(data_dir, after.newest_timeline()).map_err(|error| error.to_string())?;
+    remove_later_timelines(data_dir, after.newest_timeline())?;
     let known = job
         .settled
         .as_ref()
@@ -99,11 +97,11 @@ pub(super) async fn replay(job: &JobContext, command: &str) -> Result<(), String
             tracing::info!(end = %replayed(&after), "replayed the WAL that restore_command provided");
             Ok(())
         }
-        Ok(()) => Err(format!(
+        Ok(()) => bail!(
             "restore_command provided no WAL after {known}: see {}",
             log.display()
-        )),
-        Err(why) => Err(format!("{why}: see {}", log.display())),
+        ),
+        Err(why) => bail!("{why:#}: see {}", log.display()),
     }
 }
 
@@ -119,12 +117,12 @@ fn recording(command: &str, calls: &Path) -> String {
 }
 
 /// Returns once the archive has no more WAL.
-async fn watch(job: &JobContext, postgres: &mut Child, calls: &Path) -> Result<(), String> {
+async fn watch(job: &JobContext, postgres: &mut Child, calls: &Path) -> Result<()> {
     let mut last = (0, Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
         if let Ok(Some(status)) = postgres.try_wait() {
-            return Err(format!("PostgreSQL stopped replaying ({status})"));
+            bail!("PostgreSQL stopped replaying ({status})");
         }
         let text = fs::read_to_string(calls).unwrap_or_default();
         if text.len() > last.0 {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use pgha_core::Lsn;
 use pgha_core::backlog::Backlog;
 use pgha_core::decide::slot_name;
@@ -47,18 +48,16 @@ pub(super) fn primary(node: &Node) -> Option<(PrimaryRecord, MemberReport)> {
 
 pub(super) async fn unless_cancelled<T>(
     job: &JobContext,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     job.cancel
         .run_until_cancelled(work)
         .await
-        .ok_or("the clone was cancelled")?
+        .context("the clone was cancelled")?
 }
 
 /// Repeats a request to the primary for as long as a change of primary takes.
-pub(super) async fn retry<T, F: Future<Output = Result<T, String>>>(
-    request: impl Fn() -> F,
-) -> Result<T, String> {
+pub(super) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
     let deadline = Instant::now() + PRIMARY_TIMEOUT;
     loop {
         match request().await {
@@ -76,12 +75,12 @@ pub(super) struct ReplayTarget {
 
 impl ReplayTarget {
     /// Has the primary archive its WAL.
-    pub(super) async fn find(node: &Node, backups: &Backups) -> Result<Self, String> {
+    pub(super) async fn find(node: &Node, backups: &Backups) -> Result<Self> {
         let archive = || async {
-            let (record, report) = primary(node).ok_or("there is no primary")?;
+            let (record, report) = primary(node).context("there is no primary")?;
             let end = report
                 .received
-                .ok_or("the primary has not reported its WAL position")?;
+                .context("the primary has not reported its WAL position")?;
             archive_all(node, &record.node)
                 .await
                 .map(|()| (record.timeline, end))
@@ -96,7 +95,7 @@ impl ReplayTarget {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        Err("the newest backup ends after the primary's WAL: run `pgha-ctl backup now`".to_owned())
+        bail!("the newest backup ends after the primary's WAL: run `pgha-ctl backup now`")
     }
 
     /// Whether the primary is still on this timeline, and retains the WAL after the target.
@@ -116,7 +115,7 @@ pub(super) async fn replay(
     job: &JobContext,
     recovery: &Recovery,
     target: &ReplayTarget,
-) -> Result<(), String> {
+) -> Result<()> {
     // A file that was prefetched earlier may be of another history.
     let prefetched = recovery
         .tool
@@ -129,23 +128,14 @@ pub(super) async fn replay(
     let replayed = unless_cancelled(job, watch(node, job, &mut running)).await;
     node.findings.warn(Backlog::WARNING, None);
     running.shut_down().await;
-    kill_processes_in(std::slice::from_ref(&recovery.data_dir))
-        .await
-        .map_err(|error| error.to_string())?;
+    kill_processes_in(std::slice::from_ref(&recovery.data_dir)).await?;
     let _ = fs::remove_dir_all(&prefetched);
     replayed
 }
 
-async fn watch(
-    node: &Node,
-    job: &JobContext,
-    running: &mut RecoveryInstance,
-) -> Result<(), String> {
+async fn watch(node: &Node, job: &JobContext, running: &mut RecoveryInstance) -> Result<()> {
     let recovery = &running.recovery;
-    let control = ControlData::read(&recovery.installation, &recovery.data_dir);
-    let segment = control
-        .map_err(|error| error.to_string())?
-        .wal_segment_bytes;
+    let segment = ControlData::read(&recovery.installation, &recovery.data_dir)?.wal_segment_bytes;
     let (mut last, mut backlog) = ((None, Instant::now()), Backlog::default());
     loop {
         if let Ok(Some(status)) = running.server.try_wait() {
@@ -154,7 +144,7 @@ async fn watch(
                 && recovery.log_tail().contains("shutdown at recovery target")
             {
                 true => Ok(()),
-                false => Err(recovery.exit_reason()),
+                false => bail!(recovery.exit_reason()),
             };
         }
         let file = recovery.last_restored_file();
@@ -165,10 +155,10 @@ async fn watch(
                 .0
                 .map(|name| format!(" after {name}"))
                 .unwrap_or_default();
-            return Err(format!(
+            bail!(
                 "no WAL file was restored{after} within {WAL_FILE_TIMEOUT:?}: see {}",
                 recovery.log_path().display()
-            ));
+            );
         }
         if let Some(name) = &last.0
             && let Some(number) = segment_number(name, segment)

@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use anyhow::{Context as _, Result, bail};
 use pgha_data::{tablespaces, wal_directory};
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
@@ -25,7 +26,7 @@ impl Recovery {
         target: &Target,
         (newest, point): (RestoreStart, ResolvedTarget),
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(RestoreStart, ResolvedTarget), String> {
+    ) -> Result<(RestoreStart, ResolvedTarget)> {
         let target = match (target, point.must_reach) {
             (Target::Name(_), Some(lsn)) => &Target::Lsn(lsn),
             _ => target,
@@ -45,7 +46,7 @@ impl Recovery {
                 match self.resolve(target, start, on_progress).await {
                     Ok(resolved) => resolved,
                     Err(why) => {
-                        damage.push(format!("backup {label} cannot be used ({why})"));
+                        damage.push(format!("backup {label} cannot be used ({why:#})"));
                         gap_after = Some(end);
                         continue;
                     }
@@ -53,18 +54,22 @@ impl Recovery {
             };
             match self.restore(&start, on_progress).await {
                 Ok(()) => return Ok((start, point)),
-                Err(failure) if failure.is_damaged_backup() => {
+                Err(failure)
+                    if failure
+                        .downcast_ref()
+                        .is_some_and(Failure::is_damaged_backup) =>
+                {
                     let text = format!("backup {label} is damaged ({failure})");
                     on_progress(format!("warning: {text}"));
                     damage.push(text);
                 }
-                Err(failure) => return Err(failure.text),
+                Err(failure) => return Err(failure),
             }
         }
-        Err(format!(
+        bail!(
             "no backup reaches that recovery target, so choose an earlier one: {}",
             damage.join("; ")
-        ))
+        )
     }
 
     /// Restores the backup's files into the data directory, unless this recovery has done that.
@@ -72,7 +77,7 @@ impl Recovery {
         &self,
         start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let label = &start.backup.label;
         let copied = self.copied.lock().replace(label.clone());
         if copied.as_ref() == Some(label) {
@@ -82,24 +87,22 @@ impl Recovery {
             self.remove().await?;
         } else if copied.is_some() {
             let cleared = self.clear_attempt();
-            cleared
-                .map_err(|error| format!("could not clear {}: {error}", self.data_dir.display()))?;
+            cleared.with_context(|| format!("could not clear {}", self.data_dir.display()))?;
         }
         let _ = fs::remove_dir_all(self.rewritten_wal_dir());
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.data_dir);
-        made.map_err(|error| format!("{}: {error}", self.data_dir.display()))?;
+        made.with_context(|| self.data_dir.display().to_string())?;
         let needs = start.space_needed();
         if let Some(free) = free_space(&self.data_dir).filter(|free| *free < needs) {
-            return Err(format!(
+            bail!(
                 "the restore needs {} MiB, but only {} MiB is free in {}",
                 needs >> 20,
                 free >> 20,
                 self.data_dir.display()
-            )
-            .into());
+            );
         }
         let mut arguments = vec![format!("--pg1-path={}", self.data_dir.display())];
         arguments.push(format!("--set={label}"));
@@ -141,8 +144,7 @@ impl Recovery {
             .as_ref()
             .filter(|_| self.purpose == Purpose::Preview)
         {
-            Some(live) => wal_directory::relocate(&self.data_dir, live)
-                .map_err(|error| error.to_string().into()),
+            Some(live) => Ok(wal_directory::relocate(&self.data_dir, live)?),
             None => Ok(()),
         }
     }
@@ -166,9 +168,8 @@ impl Recovery {
 
     /// Removes what this recovery has restored of another backup. The directories are the user's,
     /// and may be links or mount points. pgBackRest links a tablespace only if it found it empty.
-    fn clear_attempt(&self) -> io::Result<()> {
-        tablespaces::remove_files(&self.data_dir, self.installation.version.major)
-            .map_err(io::Error::other)?;
+    fn clear_attempt(&self) -> Result<()> {
+        tablespaces::remove_files(&self.data_dir, self.installation.version.major)?;
         for entry in fs::read_dir(&self.data_dir)? {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
@@ -186,7 +187,7 @@ impl Recovery {
         target: &Target,
         mut start: RestoreStart,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(RestoreStart, ResolvedTarget), String> {
+    ) -> Result<(RestoreStart, ResolvedTarget)> {
         for warning in start.warnings.drain(..) {
             on_progress(format!("warning: {warning}"));
         }
@@ -229,7 +230,7 @@ impl Recovery {
         &self,
         start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<ArchivedWal, String> {
+    ) -> Result<ArchivedWal> {
         let open = |data_dir| {
             ArchivedWal::open(&start.archive, &start.history, &self.installation, data_dir)
         };
@@ -239,28 +240,26 @@ impl Recovery {
             self.restore(start, on_progress).await?;
             wal = open(&self.data_dir).await?;
         }
-        let mut wal = wal.ok_or("the backup's control file is unreadable")?;
+        let mut wal = wal.context("the backup's control file is unreadable")?;
         wal.more_wal.clone_from(&self.more_wal);
         wal.records_damage = self.purpose != Purpose::NewCluster;
         Ok(wal)
     }
 
     /// Removes the data, after stopping any PostgreSQL that an earlier sidecar left running on it.
-    pub(crate) async fn remove(&self) -> Result<(), String> {
-        let ended = kill_stray_process(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
-        ended.map_err(|error| error.to_string())?;
+    pub(crate) async fn remove(&self) -> Result<()> {
+        kill_stray_process(&self.data_dir.join("postmaster.pid"), &self.data_dir).await?;
         // With `link-all`, pgBackRest restores a link to the live WAL.
         let wal = |data_dir: &PathBuf| fs::canonicalize(data_dir.join("pg_wal")).ok();
         let live = self.beside.as_ref().and_then(wal);
         if live.is_some() && live != wal(&self.data_dir) {
-            wal_directory::remove(&self.data_dir).map_err(|error| error.to_string())?;
+            wal_directory::remove(&self.data_dir)?;
         }
         self.remove_tablespaces()?;
         match fs::remove_dir_all(&self.data_dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!(
-                "could not remove {}: {error}",
-                self.data_dir.display()
-            )),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                bail!("could not remove {}: {error}", self.data_dir.display())
+            }
             _ => Ok(()),
         }
     }

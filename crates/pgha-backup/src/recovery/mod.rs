@@ -15,6 +15,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -184,7 +185,7 @@ pub(crate) struct ReplayEnd {
 
 impl RecoveryInstance {
     /// Opens a session. PostgreSQL accepts one only a moment after its control file shows the end of recovery.
-    pub(crate) async fn connect(&self) -> Result<Session, String> {
+    pub(crate) async fn connect(&self) -> Result<Session> {
         let until = Instant::now() + STOP_TIMEOUT;
         loop {
             match Session::connect(&self.recovery.session_options(), QUERY_TIMEOUT).await {
@@ -192,16 +193,14 @@ impl RecoveryInstance {
                     sleep(Duration::from_millis(100)).await;
                 }
                 result => {
-                    return result.map_err(|error| {
-                        format!("could not connect to the restored data: {error}")
-                    });
+                    return result.context("could not connect to the restored data");
                 }
             }
         }
     }
 
     /// Reads every table and index.
-    pub(crate) async fn read_all(&self) -> Result<(), String> {
+    pub(crate) async fn read_all(&self) -> Result<()> {
         self.connect().await?;
         let check = self.recovery.installation.binary("pg_amcheck");
         let lacks = ["amcheck.control", "\"amcheck\" is not available"];
@@ -210,7 +209,7 @@ impl RecoveryInstance {
                 .run_client(&check, &["--all", "--install-missing"])
                 .await;
             match checked {
-                Err(why) if lacks.iter().any(|text| why.contains(text)) => {}
+                Err(why) if lacks.iter().any(|text| why.to_string().contains(text)) => {}
                 checked => return checked,
             }
         }
@@ -220,7 +219,7 @@ impl RecoveryInstance {
             .await
     }
 
-    async fn run_client(&self, binary: &Path, arguments: &[&str]) -> Result<(), String> {
+    async fn run_client(&self, binary: &Path, arguments: &[&str]) -> Result<()> {
         let name = binary.file_name().unwrap_or_default().display();
         let mut command = Command::new(binary);
         command
@@ -245,7 +244,7 @@ impl RecoveryInstance {
             .stdin(Stdio::null())
             .kill_on_drop(true);
         let output = command.output().await;
-        let output = output.map_err(|error| format!("could not run {name}: {error}"))?;
+        let output = output.with_context(|| format!("could not run {name}"))?;
         if output.status.success() {
             return Ok(());
         }
@@ -254,13 +253,13 @@ impl RecoveryInstance {
         let messages = String::from_utf8_lossy(&messages);
         let lines = messages.lines().filter(|line| !line.trim().is_empty());
         let first: Vec<&str> = lines.take(3).collect();
-        Err(format!("{name}: {}", first.join("; ")))
+        bail!("{name}: {}", first.join("; "))
     }
 
-    pub(crate) async fn stop(mut self) -> Result<(), String> {
+    pub(crate) async fn stop(mut self) -> Result<()> {
         match self.shut_down().await {
             true => Ok(()),
-            false => Err(self.recovery.exit_reason()),
+            false => bail!(self.recovery.exit_reason()),
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use pgha_core::Lsn;
 use pgha_data::control::ClusterState;
 use pgha_data::private_postmaster::PrivatePostmaster;
@@ -15,6 +16,7 @@ use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use crate::message;
 use crate::recovery::start::RestoreStart;
 use crate::recovery::target::{ResolvedTarget, gap_error};
 use crate::recovery::{
@@ -59,7 +61,7 @@ impl Recovery {
         start: &RestoreStart,
         point: &ResolvedTarget,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<RecoveryInstance, String> {
+    ) -> Result<RecoveryInstance> {
         let (history, stop) = (&start.history, &point.stop);
         let (mut options, mut until) = (StartOptions::default(), None);
         options.raise_limits(self);
@@ -88,16 +90,17 @@ impl Recovery {
                 Ok(Some(end)) => end,
                 Ok(None) => return Ok(running(None)),
                 Err(why) => {
+                    let why = message(why);
                     let directory = missing_directory(&why).filter(|it| missing.insert(it.clone()));
                     match directory {
-                        None => return Err(self.explain(start, why).await),
+                        None => bail!(self.explain(start, why).await),
                         // A tablespace that the primary has not noticed.
                         Some(_) if self.beside.is_some() => {
                             self.prepare_tablespaces(start, point, true, on_progress)
                                 .await?;
                         }
-                        Some(path) => fs::create_dir_all(&path).map_err(|error| {
-                            format!("could not create the tablespace directory {path}: {error}")
+                        Some(path) => fs::create_dir_all(&path).with_context(|| {
+                            format!("could not create the tablespace directory {path}")
                         })?,
                     }
                     continue;
@@ -114,10 +117,7 @@ impl Recovery {
             if let StopPoint::After(lsn) = stop
                 && end.lsn <= *lsn
             {
-                return Err(format!(
-                    "WAL replay stopped at {}, before reaching {lsn}",
-                    end.lsn
-                ));
+                bail!("WAL replay stopped at {}, before reaching {lsn}", end.lsn);
             }
             end.until = until;
             return Ok(running(Some(end)));
@@ -145,7 +145,7 @@ impl Recovery {
         self,
         history: &TimelineHistory,
         stop: &StopPoint,
-    ) -> Result<RecoveryInstance, String> {
+    ) -> Result<RecoveryInstance> {
         let mut options = StartOptions::default();
         options.raise_limits(&self);
         Ok(RecoveryInstance {
@@ -160,10 +160,8 @@ impl Recovery {
         history: &TimelineHistory,
         stop: &StopPoint,
         options: &StartOptions,
-    ) -> Result<Child, String> {
-        let mut postmaster = self
-            .postmaster(history, options)
-            .map_err(|error| error.to_string())?;
+    ) -> Result<Child> {
+        let mut postmaster = self.postmaster(history, options)?;
         if matches!(self.purpose, Purpose::Clone | Purpose::CatchUp) {
             // The member's log settings may hide the progress.
             postmaster.set("shared_buffers", "128MB").supervise();
@@ -180,8 +178,7 @@ impl Recovery {
             .env("LC_ALL", "C")
             .current_dir("/")
             .kill_on_drop(true);
-        let server = postmaster.spawn(&mut command, &self.data_dir, &self.log_path());
-        server.map_err(|error| error.to_string())
+        Ok(postmaster.spawn(&mut command, &self.data_dir, &self.log_path())?)
     }
 
     /// Waits until replay has paused or finished. Returns the position only if it paused.
@@ -189,11 +186,11 @@ impl Recovery {
         &self,
         server: &mut Child,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<Option<ReplayEnd>, String> {
+    ) -> Result<Option<ReplayEnd>> {
         let mut last_progress = Instant::now();
         loop {
             if let Ok(Some(_)) = server.try_wait() {
-                return Err(self.exit_reason());
+                bail!(self.exit_reason());
             }
             match self.purpose {
                 Purpose::Preview => {
@@ -216,15 +213,13 @@ impl Recovery {
 
     /// Removes lock records from the WAL. A table that is being dropped at the target would stay
     /// locked, because its transaction never ends.
-    fn unlock(&self, end: Lsn) -> Result<(), String> {
-        let control = ControlData::read(&self.installation, &self.data_dir);
-        let control = control.map_err(|error| error.to_string())?;
-        let unlocked = remove_lock_records(&self.data_dir, control.redo, end);
-        unlocked.map_err(|error| error.to_string())
+    fn unlock(&self, end: Lsn) -> Result<()> {
+        let control = ControlData::read(&self.installation, &self.data_dir)?;
+        Ok(remove_lock_records(&self.data_dir, control.redo, end)?)
     }
 
     /// The position at which replay has paused, or `None` until it has.
-    async fn paused_position(&self) -> Result<Option<ReplayEnd>, String> {
+    async fn paused_position(&self) -> Result<Option<ReplayEnd>> {
         let Ok(mut session) = Session::connect(&self.session_options(), QUERY_TIMEOUT).await else {
             return Ok(None);
         };
@@ -232,11 +227,10 @@ impl Recovery {
             return Ok(None);
         };
         if !probe.in_recovery {
-            return Err(
+            bail!(
                 "PostgreSQL cannot open the data for inspection, because a transaction with many \
                  savepoints was open at the recovery target: choose a different time, or run \
                  `pgha restore` on another host"
-                    .to_owned(),
             );
         }
         let Some(lsn) = probe.replay.filter(|_| probe.replay_paused) else {
@@ -317,19 +311,14 @@ impl Recovery {
 
     /// Corrects the history file, because the target may precede the last timeline switch in the
     /// repository.
-    pub(crate) fn correct_history(&self) -> Result<(), String> {
-        let control = ControlData::read(&self.installation, &self.data_dir);
-        let timeline = control.map_err(|error| error.to_string())?.timeline;
-        correct_history(&self.data_dir, timeline).map_err(|error| error.to_string())
+    pub(crate) fn correct_history(&self) -> Result<()> {
+        let timeline = ControlData::read(&self.installation, &self.data_dir)?.timeline;
+        Ok(correct_history(&self.data_dir, timeline)?)
     }
 
     /// Fails unless replay got past `lsn`. PostgreSQL treats a corrupt WAL file as the end of the
     /// WAL.
-    pub(crate) async fn ensure_reached(
-        &self,
-        start: &RestoreStart,
-        lsn: Lsn,
-    ) -> Result<(), String> {
+    pub(crate) async fn ensure_reached(&self, start: &RestoreStart, lsn: Lsn) -> Result<()> {
         let end = || -> Option<Lsn> {
             let control = ControlData::read(&self.installation, &self.data_dir).ok()?;
             let history =
@@ -351,7 +340,7 @@ impl Recovery {
                         .unwrap_or_else(|| "the backup".to_owned()),
                     last.unwrap_or("that point")
                 );
-                Err(self.explain(start, why).await)
+                bail!(self.explain(start, why).await)
             }
         }
     }

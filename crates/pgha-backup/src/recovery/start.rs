@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Backup, Pgbackrest, Target};
@@ -51,30 +52,27 @@ impl RestoreStart {
         target: &Target,
         timeline: Option<TimelineId>,
         more_wal: Option<&Path>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         if let Target::Time(time) = target
             && *time > jiff::Timestamp::now()
         {
-            return Err(format!("recovery target {time} is in the future"));
+            bail!("recovery target {time} is in the future");
         }
-        let stanza = tool
-            .info(REPOSITORY_TIMEOUT)
-            .await
-            .map_err(|failure| failure.text)?;
+        let stanza = tool.info(REPOSITORY_TIMEOUT).await?;
         if let Some(finding) = &stanza.error {
-            return Err(format!("cannot use the backup repository: {finding}"));
+            bail!("cannot use the backup repository: {finding}");
         }
         if stanza.backups.is_empty() {
-            return Err(format!(
+            bail!(
                 "the repository has no backup of a cluster named {} (with `pgha restore`, use \
                  --of to specify a different cluster name)",
                 tool.stanza
-            ));
+            );
         }
         let timeline = match target {
             Target::Backup(label) => {
                 let named = stanza.backups.iter().find(|backup| backup.label == *label);
-                let named = named.ok_or_else(|| format!("backup {label} does not exist"))?;
+                let named = named.with_context(|| format!("backup {label} does not exist"))?;
                 Some(named.timeline)
             }
             _ => timeline,
@@ -95,17 +93,14 @@ impl RestoreStart {
         let highest = known.last().copied().unwrap_or_default();
         let wanted = timeline.unwrap_or(highest);
         if !known.contains(&wanted) {
-            return Err(format!(
+            bail!(
                 "the repository has no timeline {wanted}: list the timelines with `pgha-ctl history`"
-            ));
+            );
         }
         let history = match more_wal
             .and_then(|more| fs::read_to_string(more.join(history_name(wanted))).ok())
         {
-            Some(text) => TimelineHistory::new(
-                wanted,
-                parse_history(wanted, &text).map_err(|error| error.to_string())?,
-            ),
+            Some(text) => TimelineHistory::new(wanted, parse_history(wanted, &text)?),
             None => archive.history(wanted).await?,
         };
         let history = history.separated(&owner);
@@ -122,11 +117,11 @@ impl RestoreStart {
             let written = last_written(&archive, &listing, &owner).await?;
             let candidates = candidates(&owner, &written, highest, target, backup.is_some());
             if !candidates.is_empty() {
-                return Err(ambiguity_error(&candidates, &written));
+                bail!(ambiguity_error(&candidates, &written));
             }
         }
         let backup = backup
-            .ok_or_else(|| target_too_early_error(in_history().next(), &history))?
+            .with_context(|| target_too_early_error(in_history().next(), &history))?
             .clone();
         let is_older = |it: &&Backup| it.end < backup.end && !matches!(target, Target::Backup(_));
         Ok(Self {
@@ -169,7 +164,7 @@ async fn last_written(
     archive: &Archive,
     listing: &Listing,
     owner: &OwnerRecord,
-) -> Result<BTreeMap<TimelineId, i64>, String> {
+) -> Result<BTreeMap<TimelineId, i64>> {
     let (all, mut written) = (listing.timelines(), BTreeMap::new());
     let ends = owner
         .starts

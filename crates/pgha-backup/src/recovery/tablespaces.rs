@@ -9,6 +9,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use pgha_data::tablespaces::{self, locations};
 use pgha_data::wal_records::NewTablespace;
 use pgha_node::postgres::free_space;
@@ -33,10 +34,7 @@ impl Recovery {
     }
 
     /// Creates a location for each tablespace of the backup, and returns pgBackRest's options for them.
-    pub(super) async fn map_tablespaces(
-        &self,
-        start: &RestoreStart,
-    ) -> Result<Vec<String>, String> {
+    pub(super) async fn map_tablespaces(&self, start: &RestoreStart) -> Result<Vec<String>> {
         if self.beside.is_none() {
             return Ok(Vec::new());
         }
@@ -73,7 +71,7 @@ impl Recovery {
     }
 
     /// Data that may replace the member's goes to the tablespace's own disk, if all of it would fit.
-    fn create_location(&self, start: &RestoreStart, oid: u32) -> Result<PathBuf, String> {
+    fn create_location(&self, start: &RestoreStart, oid: u32) -> Result<PathBuf> {
         let elsewhere = self.unused_dir().join(oid.to_string());
         let live = self
             .beside
@@ -87,23 +85,21 @@ impl Recovery {
                 true => tablespaces::create_for_clone(&live),
                 false => tablespaces::create_elsewhere(&live, &elsewhere),
             };
-        created.map_err(|error| error.to_string())
+        Ok(created?)
     }
 
     /// Removes the tablespaces that this recovery has created.
-    pub(super) fn remove_tablespaces(&self) -> Result<(), String> {
+    pub(super) fn remove_tablespaces(&self) -> Result<()> {
         let is_own = |it: &&Path| it.display().to_string().contains(TABLESPACES);
         for location in locations(&self.data_dir).values().filter(|it| it.exists()) {
             if let Some(parent) = location.parent().filter(is_own) {
                 fs::remove_dir_all(location)
-                    .map_err(|error| format!("could not remove {}: {error}", location.display()))?;
+                    .with_context(|| format!("could not remove {}", location.display()))?;
                 let _ = fs::remove_dir(parent);
             }
         }
         match self.purpose {
-            Purpose::Preview => {
-                tablespaces::remove(&self.data_dir).map_err(|error| error.to_string())
-            }
+            Purpose::Preview => Ok(tablespaces::remove(&self.data_dir)?),
             _ => Ok(()),
         }
     }
@@ -116,7 +112,7 @@ impl Recovery {
         point: &ResolvedTarget,
         reads_all: bool,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let (backup, restored) = (&start.backup, locations(&self.data_dir));
         let (stored, _): (ClusterFile, _) =
             start.archive.load_or_default(cluster_file::FILE).await?;
@@ -151,7 +147,7 @@ impl Recovery {
                 ),
                 None => tablespaces::claim(&new.location, major),
             };
-            prepared.map_err(|error| error.to_string())?;
+            prepared?;
         }
         Ok(())
     }
@@ -163,10 +159,10 @@ impl Recovery {
         start: &RestoreStart,
         segments: RangeInclusive<u64>,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<Vec<NewTablespace>, String> {
+    ) -> Result<Vec<NewTablespace>> {
         let (directory, bytes) = (self.rewritten_wal_dir(), wal.segment_bytes);
-        let failed = |error| format!("could not write in {}: {error}", directory.display());
-        fs::create_dir_all(&directory).map_err(failed)?;
+        let failed = || format!("could not write in {}", directory.display());
+        fs::create_dir_all(&directory).with_context(failed)?;
         let copy_of = |number| directory.join(start.history.segment_name(number, bytes));
         let (first, mut found, mut last_progress) = (*segments.start(), Vec::new(), Instant::now());
         // Backward, because a record may end in the next segment.
@@ -182,7 +178,7 @@ impl Recovery {
                 let rewritten =
                     wal.open
                         .rewrite_tablespace_creations(number, self.beside.is_none(), copy_of);
-                found.extend(rewritten.map_err(failed)?);
+                found.extend(rewritten.with_context(failed)?);
             }
         }
         Ok(found)

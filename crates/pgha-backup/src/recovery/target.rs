@@ -7,6 +7,7 @@
 
 use std::fs;
 
+use anyhow::{Result, bail};
 use jiff::Timestamp;
 use pgha_core::Lsn;
 use pgha_data::{TimedRecord, segment_number};
@@ -51,7 +52,7 @@ pub(crate) async fn find_restore_point(
     start: &RestoreStart,
     name: &str,
     on_progress: &ProgressFn<'_>,
-) -> Result<Lsn, String> {
+) -> Result<Lsn> {
     let newest = start.newest_wal_file.as_deref();
     let newest = newest.and_then(|name| segment_number(name, files.segment_bytes));
     let mut last = newest.unwrap_or(start.backup.end.0 / files.segment_bytes);
@@ -76,10 +77,10 @@ pub(crate) async fn find_restore_point(
             return Ok(at);
         }
     }
-    Err(format!(
+    bail!(
         "restore point {name} not found in the repository: it may predate the oldest backup or \
          not be archived yet. To give a time, write it as 2026-12-24 18:00"
-    ))
+    )
 }
 
 /// Resolves a target time, or the end of the archive if `time` is `None`.
@@ -87,7 +88,7 @@ pub(crate) async fn find(
     files: &mut ArchivedWal,
     start: &RestoreStart,
     time: Option<Timestamp>,
-) -> Result<ResolvedTarget, String> {
+) -> Result<ResolvedTarget> {
     let first = start.backup.end.0 / files.segment_bytes;
     let micros = time.map_or(i64::MAX, Timestamp::as_microsecond);
     let found = search(files, first, micros).await?;
@@ -98,14 +99,14 @@ pub(crate) async fn find(
     }
     if !found.has_later_record {
         if is_gap(files, start, found.end).await? {
-            return Err(gap_error(files, start, found.end).await);
+            bail!(gap_error(files, start, found.end).await);
         }
         if let Some(time) = time {
             let target = last.map_or_else(|| start.backup.label.clone(), |it| it.at.to_string());
-            return Err(format!(
+            bail!(
                 "the repository has nothing later than {time}, so changes from shortly before that \
                  time may also be missing: use `--to {target}`, the latest available recovery target"
-            ));
+            );
         }
     }
     let stop = match (time, last) {
@@ -137,7 +138,7 @@ struct SearchResult {
 
 /// Searches exponentially for a segment that is too late or missing, then bisects. A segment may
 /// hold only part of a long transaction, so the last steps go back one segment at a time.
-async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<SearchResult, String> {
+async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<SearchResult> {
     let is_later = |record: &TimedRecord| record.micros > micros;
     let is_earlier = |segment: Option<SegmentTimes>| {
         segment.is_some_and(|segment| !segment.times.iter().any(is_later))
@@ -185,7 +186,7 @@ pub(crate) async fn check_continuous(
     files: &mut ArchivedWal,
     start: &RestoreStart,
     lsn: Lsn,
-) -> Result<(), String> {
+) -> Result<()> {
     let (bytes, mut index) = (files.segment_bytes, SegmentIndex::default());
     index.corrupt.clone_from(&start.damage.wal_files);
     let mut next = start.backup.start.0 / bytes;
@@ -198,14 +199,14 @@ pub(crate) async fn check_continuous(
         }
         // It may have been repaired, or be in a second repository or the additional WAL directory.
         if files.read_segment(next).await?.is_none() {
-            return Err(gap_error(files, start, next).await);
+            bail!(gap_error(files, start, next).await);
         }
         next += 1;
     }
 }
 
 /// Whether the unreadable segment `end` is damage, rather than the end of the WAL.
-async fn is_gap(files: &ArchivedWal, start: &RestoreStart, end: u64) -> Result<bool, String> {
+async fn is_gap(files: &ArchivedWal, start: &RestoreStart, end: u64) -> Result<bool> {
     let (bytes, history) = (files.segment_bytes, &start.history);
     let more = files
         .more_wal
@@ -271,7 +272,7 @@ mod tests {
     struct FakeWal(Vec<Option<Vec<i64>>>);
 
     impl Wal for FakeWal {
-        async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>, String> {
+        async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>> {
             let file = self.0.get(usize::try_from(number).expect("small"));
             let times = file.cloned().flatten();
             Ok(times.map(|times| SegmentTimes {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use pgha_core::TimelineId;
 use pgha_data::timeline::{history_name, parse_history, timeline_of};
 use pgha_pgbackrest::archive::RENAMED;
@@ -54,18 +55,18 @@ fn segment_in(file: &str) -> Option<&str> {
 }
 
 impl Archive {
-    pub(crate) fn new(tool: &Pgbackrest, stanza: &Stanza) -> Result<Self, String> {
+    pub(crate) fn new(tool: &Pgbackrest, stanza: &Stanza) -> Result<Self> {
         let id = stanza
             .archive
             .as_ref()
-            .ok_or("the repository is not initialized yet")?;
+            .context("the repository is not initialized yet")?;
         Ok(Self {
             tool: tool.clone(),
             path: format!("archive/{}/{id}", tool.stanza),
         })
     }
 
-    pub(crate) async fn list(&self) -> Result<Listing, String> {
+    pub(crate) async fn list(&self) -> Result<Listing> {
         let mut listing = Listing::default();
         for (name, entry) in self.tool.list(&self.path, TIMEOUT).await? {
             if let Some(timeline) = timeline_of(&name) {
@@ -79,7 +80,7 @@ impl Archive {
     }
 
     /// The segments in a directory, and when each was written.
-    pub(crate) async fn segments(&self, directory: &str) -> Result<BTreeMap<String, i64>, String> {
+    pub(crate) async fn segments(&self, directory: &str) -> Result<BTreeMap<String, i64>> {
         let files = self
             .tool
             .list(&format!("{}/{directory}", self.path), TIMEOUT)
@@ -95,7 +96,7 @@ impl Archive {
         &self,
         listing: &Listing,
         timeline: TimelineId,
-    ) -> Result<Option<(String, i64)>, String> {
+    ) -> Result<Option<(String, i64)>> {
         let directories = listing.directories.iter().rev();
         for directory in directories.filter(|name| timeline_in(name) == Some(timeline)) {
             let mut segments = self.segments(directory).await?.into_iter();
@@ -107,12 +108,12 @@ impl Archive {
     }
 
     /// The history of a timeline. The first timeline has no history file.
-    pub(crate) async fn history(&self, timeline: TimelineId) -> Result<TimelineHistory, String> {
+    pub(crate) async fn history(&self, timeline: TimelineId) -> Result<TimelineHistory> {
         let text = self
             .read(&history_name(timeline))
             .await?
             .unwrap_or_default();
-        let ancestors = parse_history(timeline, &text).map_err(|error| error.to_string())?;
+        let ancestors = parse_history(timeline, &text)?;
         Ok(TimelineHistory::new(timeline, ancestors))
     }
 
@@ -150,27 +151,23 @@ impl Archive {
     }
 
     /// Writes one of pgha's files.
-    pub(crate) async fn store(
-        &self,
-        name: &str,
-        value: &(impl Serialize + Sync),
-    ) -> Result<(), String> {
-        let text = serde_json::to_vec_pretty(value).map_err(|error| error.to_string())?;
+    pub(crate) async fn store(&self, name: &str, value: &(impl Serialize + Sync)) -> Result<()> {
+        let text = serde_json::to_vec_pretty(value)?;
         let file = self.tool.directory.join(name);
         std::fs::write(&file, text)
-            .map_err(|error| format!("could not write {}: {error}", file.display()))?;
+            .with_context(|| format!("could not write {}", file.display()))?;
         self.push(&file).await
     }
 
     /// Stores a text file. pgBackRest also fails if only a second repository is down.
-    pub(crate) async fn push(&self, file: &Path) -> Result<(), String> {
+    pub(crate) async fn push(&self, file: &Path) -> Result<()> {
         let Err(failure) = self.tool.push(file, TIMEOUT).await else {
             return Ok(());
         };
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         match (self.read(&name).await, std::fs::read_to_string(file)) {
             (Ok(Some(stored)), Ok(text)) if stored == text => Ok(()),
-            _ => Err(failure.text),
+            _ => Err(failure.into()),
         }
     }
 }

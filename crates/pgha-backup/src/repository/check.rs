@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use pgha_core::Level;
 use pgha_data::effective_user_name;
 use pgha_node::context::{Joined, Node};
@@ -14,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::conf::reload_credentials;
 use crate::requests::run_on;
-use crate::{Backups, BoxedProgressFn};
+use crate::{Backups, BoxedProgressFn, message};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -59,7 +60,7 @@ fn primary(joined: &Joined) -> Option<String> {
 /// check.
 async fn check_on_primary(backups: &Backups) -> Duration {
     if let Err(why) = upgrade_stanza(backups).await {
-        backups.state().read_error = Some(why);
+        backups.state().read_error = Some(message(why));
         return RETRY_DELAY;
     }
     let Ok(stanza) = backups.query_repository(REPOSITORY_TIMEOUT).await else {
@@ -81,7 +82,7 @@ async fn check_on_primary(backups: &Backups) -> Duration {
 }
 
 /// Upgrades the stanza after a major version change. Earlier backups stay in it.
-async fn upgrade_stanza(backups: &Backups) -> Result<(), String> {
+async fn upgrade_stanza(backups: &Backups) -> Result<()> {
     let former = backups.state().former_systems.clone();
     if former.is_empty() {
         return Ok(());
@@ -94,7 +95,7 @@ async fn upgrade_stanza(backups: &Backups) -> Result<(), String> {
         .and_then(|stanza| stanza.system);
     if found.is_some_and(|found| former.contains(&found)) {
         let upgraded = backups.tool.run("stanza-upgrade", &[], |_| {}).await;
-        upgraded.map_err(|failure| with_hint(backups, failure.text))?;
+        upgraded.map_err(|failure| anyhow!(with_hint(backups, failure.text)))?;
         tracing::info!("updated the backup repository's stanza for the current PostgreSQL version");
     }
     Ok(())
@@ -151,11 +152,11 @@ pub(crate) fn with_hint(backups: &Backups, why: String) -> String {
     )
 }
 
-pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
+pub(crate) async fn create_stanza(backups: &Backups) -> Result<()> {
     let made = backups.tool.run("stanza-create", &[], |_| {}).await;
     let made = made.map_err(|failure| with_hint(backups, failure.text));
     backups.state().stanza_create_error = made.as_ref().err().cloned();
-    made?;
+    made.map_err(anyhow::Error::msg)?;
     backups.claim_due.notify_one();
     tracing::info!(repository = %backups.config.repository, "the backup repository is ready");
     Ok(())
@@ -163,10 +164,7 @@ pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
 
 /// Creates a missing stanza for a manual backup, without waiting any longer for a lost repository
 /// to return.
-pub(crate) async fn ensure_stanza(
-    backups: &Backups,
-    on_progress: &BoxedProgressFn,
-) -> Result<(), String> {
+pub(crate) async fn ensure_stanza(backups: &Backups, on_progress: &BoxedProgressFn) -> Result<()> {
     if backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
         return Ok(());
     }
@@ -188,7 +186,7 @@ async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
 
 /// Detects a repository directory that is local to this host. After a failover its backups would
 /// start from scratch, and WAL would be missing.
-pub(crate) async fn find_wal(backups: &Backups, archived: Option<String>) -> Result<(), String> {
+pub(crate) async fn find_wal(backups: &Backups, archived: Option<String>) -> Result<()> {
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
     if stanza.exists {
         let config = &backups.config;
@@ -204,7 +202,7 @@ pub(crate) async fn find_wal(backups: &Backups, archived: Option<String>) -> Res
         backups.config.repository
     );
     backups.state().read_error = Some(why.clone());
-    Err(why)
+    bail!(why)
 }
 
 /// Has every other data member look for the WAL file that this primary archived last.
@@ -212,8 +210,8 @@ pub(crate) async fn ask_other_members(
     node: &Node,
     backups: &Backups,
     on_progress: &BoxedProgressFn,
-) -> Result<(), String> {
-    let joined = node.joined().ok_or("this member has no cluster yet")?;
+) -> Result<()> {
+    let joined = node.joined().context("this member has no cluster yet")?;
     let state = Arc::clone(&joined.raft.state().borrow().state);
     if state.level < Level::V0_7 {
         return Ok(());
@@ -236,13 +234,13 @@ pub(crate) async fn ask_other_members(
         }
         match timeout(MEMBER_TIMEOUT, run_on(node, name, request.clone(), &silent)).await {
             Ok(Ok(_)) => on_progress(format!("{name} reads the same repository")),
-            Ok(Err(why)) => errors.push(format!("{name}: {why}")),
+            Ok(Err(why)) => errors.push(format!("{name}: {why:#}")),
             Err(_) => errors.push(format!("{name} did not answer")),
         }
     }
     match errors.is_empty() {
         true => Ok(()),
-        false => Err(format!("the primary archives, but {}", errors.join("; "))),
+        false => bail!("the primary archives, but {}", errors.join("; ")),
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pgha_data::tablespaces::locations;
@@ -50,7 +51,7 @@ impl ClusterFile {
 }
 
 /// Writes the file, unless the repository has it as it should be.
-pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> {
+pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<()> {
     let Some((server, view)) = node.server.as_ref().zip(primary_state(node)) else {
         return Ok(());
     };
@@ -82,8 +83,8 @@ pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> 
         return Ok(());
     }
     let control = fs::read(server.layout.data_dir.join(CONTROL_FILE));
-    file.control = BASE64_STANDARD
-        .encode(control.map_err(|error| format!("could not read {CONTROL_FILE}: {error}"))?);
+    file.control =
+        BASE64_STANDARD.encode(control.with_context(|| format!("could not read {CONTROL_FILE}"))?);
     archive.store(FILE, &file).await
 }
 
@@ -99,7 +100,7 @@ pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
 }
 
 /// Creates a directory that has only the cluster's control file.
-pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>, String> {
+pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>> {
     let (file, _): (ClusterFile, _) = archive.load_or_default(FILE).await?;
     let control = BASE64_STANDARD.decode(file.control).ok();
     let Some(control) = control.filter(|it| !it.is_empty()) else {
@@ -108,6 +109,6 @@ pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>, St
     let directory = archive.tool.directory.join("control");
     let written = fs::create_dir_all(directory.join("global"))
         .and_then(|()| fs::write(directory.join(CONTROL_FILE), control));
-    written.map_err(|error| format!("could not write in {}: {error}", directory.display()))?;
+    written.with_context(|| format!("could not write in {}", directory.display()))?;
     Ok(Some(directory))
 }

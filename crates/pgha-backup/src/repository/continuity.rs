@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Result;
 use futures_util::future::try_join_all;
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::RENAMED;
@@ -15,11 +16,11 @@ const BATCH: usize = 8;
 
 /// Lists the segments in a directory of the archive.
 pub(crate) trait Directories: Sync {
-    fn names(&self, directory: &str) -> impl Future<Output = Result<Vec<String>, String>> + Send;
+    fn names(&self, directory: &str) -> impl Future<Output = Result<Vec<String>>> + Send;
 }
 
 impl Directories for Archive {
-    async fn names(&self, directory: &str) -> Result<Vec<String>, String> {
+    async fn names(&self, directory: &str) -> Result<Vec<String>> {
         Ok(self.segments(directory).await?.into_keys().collect())
     }
 }
@@ -63,7 +64,7 @@ impl SegmentIndex {
         &mut self,
         archive: &impl Directories,
         present: &BTreeSet<String>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         self.scan += 1;
         self.directories.retain(|name, _| present.contains(name));
         let mut due: Vec<_> = present.iter().map(String::as_str).collect();
@@ -75,11 +76,7 @@ impl SegmentIndex {
         Ok(())
     }
 
-    async fn list(
-        &mut self,
-        archive: &impl Directories,
-        directories: &[&str],
-    ) -> Result<(), String> {
+    async fn list(&mut self, archive: &impl Directories, directories: &[&str]) -> Result<()> {
         let listed = try_join_all(directories.iter().map(|name| archive.names(name))).await?;
         for (directory, names) in directories.iter().zip(listed) {
             let segments = names.iter().map(|name| split(name).1).collect();
@@ -96,7 +93,7 @@ impl SegmentIndex {
         history: &TimelineHistory,
         mut number: u64,
         bytes: u64,
-    ) -> Result<u64, String> {
+    ) -> Result<u64> {
         loop {
             let name = history.stored_name(&history.segment_name(number, bytes));
             let Some(name) = name.filter(|it| !self.corrupt.contains(it)) else {
@@ -118,7 +115,7 @@ impl SegmentIndex {
         history: &TimelineHistory,
         backups: &[Backup],
         bytes: u64,
-    ) -> Result<Vec<Span>, String> {
+    ) -> Result<Vec<Span>> {
         let mut backups: Vec<_> = backups
             .iter()
             .filter(|it| history.contains_backup(it))
@@ -165,7 +162,7 @@ mod tests {
     }
 
     impl Directories for Repository {
-        async fn names(&self, directory: &str) -> Result<Vec<String>, String> {
+        async fn names(&self, directory: &str) -> Result<Vec<String>> {
             self.requests.fetch_add(1, Ordering::Relaxed);
             Ok(self
                 .segments

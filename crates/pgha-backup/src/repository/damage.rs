@@ -37,7 +37,10 @@ impl Damage {
             }
         };
         if let Err(why) = updated.await {
-            tracing::warn!(why, "could not record damage in the backup repository");
+            tracing::warn!(
+                why = crate::message(why),
+                "could not record damage in the backup repository"
+            );
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use pgha_pgbackrest::Backup;
 
 use super::archive::Archive;
@@ -11,7 +12,7 @@ use crate::Backups;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The label of the newest one, for an archive that has no owner's record yet.
-pub(crate) async fn find_last(backups: &Backups) -> Result<Option<String>, String> {
+pub(crate) async fn find_last(backups: &Backups) -> Result<Option<String>> {
     let stanza = backups.query_repository(TIMEOUT).await?;
     let Some(last) = stanza.backups.last() else {
         return Ok(None);

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use pgha_node::context::Node;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, RemoteStream, bytes, receive, send};
@@ -28,6 +28,8 @@ use tonic::{Response, Status, Streaming};
 
 use crate::Backups;
 use crate::conf::remote_socket;
+use crate::message;
+use crate::requests::refusal;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -53,9 +55,9 @@ pub fn main(args: &RemoteArgs) -> ExitCode {
     }
 }
 
-fn connect(args: &RemoteArgs) -> anyhow::Result<()> {
+fn connect(args: &RemoteArgs) -> Result<()> {
     let [.., host, command] = &args.ssh[..] else {
-        anyhow::bail!("expected ssh-style arguments: this command is for use by pgBackRest only");
+        bail!("expected ssh-style arguments: this command is for use by pgBackRest only");
     };
     let member = host
         .rsplit_once('@')
@@ -66,7 +68,7 @@ fn connect(args: &RemoteArgs) -> anyhow::Result<()> {
     let mut answers = StdReader::new(stream.try_clone()?);
     let mut refusal = String::new();
     answers.read_line(&mut refusal)?;
-    anyhow::ensure!(refusal == "\n", "{member}: {}", refusal.trim());
+    ensure!(refusal == "\n", "{member}: {}", refusal.trim());
     std::thread::spawn(move || {
         let _ = forward(&mut std::io::stdin().lock(), &mut stream);
         let _ = stream.shutdown(std::net::Shutdown::Write);
@@ -93,7 +95,7 @@ fn forward(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
 }
 
 /// Accepts connections from `pgha backup-remote`.
-pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
+pub(crate) fn listen(node: &Arc<Node>) -> Result<()> {
     let path = remote_socket(&node.config);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
@@ -129,6 +131,7 @@ async fn handle_connection(node: Arc<Node>, stream: UnixStream) {
             }
         }
         Err(why) => {
+            let why = message(why);
             tracing::warn!(why, "could not run pgBackRest on {member}");
             let why = format!("{}\n", why.replace('\n', " "));
             let _ = write.write_all(why.as_bytes()).await;
@@ -141,25 +144,23 @@ async fn start_remote_command(
     node: &Node,
     name: &str,
     command: &str,
-) -> Result<(mpsc::Sender<v1::RemoteBytes>, Streaming<v1::RemoteBytes>), String> {
+) -> Result<(mpsc::Sender<v1::RemoteBytes>, Streaming<v1::RemoteBytes>)> {
     let joined = node
         .joined()
-        .ok_or("this member has not joined a cluster yet")?;
+        .context("this member has not joined a cluster yet")?;
     if !node.access.requires_secret() {
-        return Err(
+        bail!(
             "running pgBackRest on another member requires a cluster secret: see docs/security.md"
-                .to_owned(),
         );
     }
     let mut arguments =
-        shlex::split(command).ok_or("could not parse the pgBackRest command line")?;
+        shlex::split(command).context("could not parse the pgBackRest command line")?;
     // The binary may have a different path on the other host.
     arguments.drain(..1.min(arguments.len()));
-    let to_message = |status: Status| status.message().to_owned();
     let member = joined
         .connect_to_member(&name.into())
         .await
-        .map_err(to_message)?;
+        .map_err(refusal)?;
     let first = v1::RemoteBytes {
         identity: Some(member.identity),
         arguments,
@@ -169,7 +170,7 @@ async fn start_remote_command(
     let _ = sender.send(first).await;
     let mut client = BackupClient::new(member.channel);
     let answers = client.remote(ReceiverStream::new(receiver)).await;
-    Ok((sender, answers.map_err(to_message)?.into_inner()))
+    Ok((sender, answers.map_err(refusal)?.into_inner()))
 }
 
 /// Runs the command here, for another member.

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Result;
 use pgha_core::Lsn;
 use pgha_data::{ControlData, Installation, TimedRecord, WalFiles, segment_name};
 use pgha_pgbackrest::Failure;
@@ -28,7 +29,7 @@ pub(crate) trait Wal {
     fn read_segment(
         &mut self,
         number: u64,
-    ) -> impl Future<Output = Result<Option<SegmentTimes>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<SegmentTimes>>> + Send;
 }
 
 pub(crate) struct ArchivedWal {
@@ -55,7 +56,7 @@ impl ArchivedWal {
         history: &TimelineHistory,
         installation: &Installation,
         data_dir: &Path,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>> {
         let read = |directory: PathBuf| {
             Some((ControlData::read(installation, &directory).ok()?, directory))
         };
@@ -117,7 +118,7 @@ impl ArchivedWal {
         })?))
     }
 
-    async fn fetch(&mut self, name: &str) -> Result<Option<File>, String> {
+    async fn fetch(&mut self, name: &str) -> Result<Option<File>> {
         if let Some(stored) = self.history.stored_name(name) {
             match self.download(&stored).await {
                 Ok(None) => {}
@@ -147,7 +148,7 @@ impl ArchivedWal {
 }
 
 impl Wal for ArchivedWal {
-    async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>, String> {
+    async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>> {
         let (begin, end) = (
             Lsn(number * self.segment_bytes),
             Lsn((number + 1) * self.segment_bytes),

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use pgha_core::TimelineId;
 use pgha_data::segment_number;
 use pgha_data::timeline::read_history;
@@ -23,7 +24,7 @@ use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::repository::ownership::Archiving;
 use crate::repository::timeline::TimelineHistory;
 use crate::repository::wal::{ArchivedWal, Wal};
-use crate::{Backups, REPOSITORY_TIMEOUT, now, sql};
+use crate::{Backups, REPOSITORY_TIMEOUT, message, now, sql};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +73,7 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
         let mut pause = SCAN_INTERVAL;
         if matches!(backups.state().archiving, Archiving::On(_)) {
             let stored = cluster_file::store(&node, &backups).await;
-            let error = scan(&node, &backups).await.and(stored).err();
+            let error = scan(&node, &backups).await.and(stored).err().map(message);
             if let Some(why) = &error {
                 tracing::warn!(why, "could not check the backup repository");
                 pause = RETRY_INTERVAL;
@@ -89,11 +90,14 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
 }
 
 /// Compares the repository with the cluster's timeline history.
-pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, String> {
-    let server = node.server.as_ref().ok_or("a witness has no PostgreSQL")?;
+pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage> {
+    let server = node
+        .server
+        .as_ref()
+        .context("a witness has no PostgreSQL")?;
     let joined = node
         .joined()
-        .ok_or("this member has not joined a cluster")?;
+        .context("this member has not joined a cluster")?;
     let mut cache = backups.scan_cache.lock().await;
     let (timeline, began) = (joined.raft.state().borrow().state.lineage.head, now());
     let is_archiving = backups.state().archiving == Archiving::On(timeline);
@@ -117,7 +121,7 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage, Str
         .await?
         .separated(&record);
     let wal = ArchivedWal::open(&archive, &history, &server.installation(), data_dir).await?;
-    let mut wal = wal.ok_or("this member has no data yet")?;
+    let mut wal = wal.context("this member has no data yet")?;
     let bytes = wal.segment_bytes;
     cache
         .index
@@ -202,7 +206,7 @@ async fn current_damage(
     wal: &ArchivedWal,
     stanza: &Stanza,
     rechecks: bool,
-) -> Result<Damage, String> {
+) -> Result<Damage> {
     let mut damage = Damage::load(archive).await?;
     let repaired = match rechecks {
         true => wal.repaired(&damage.wal_files).await,
@@ -222,7 +226,7 @@ async fn current_damage(
 }
 
 /// The first segment that the primary has yet to archive, and the one that it writes.
-async fn pending_segments(server: &LocalPostgres) -> Result<(u64, u64), String> {
+async fn pending_segments(server: &LocalPostgres) -> Result<(u64, u64)> {
     let (end, bytes) = sql::wal_end(server).await?;
     let waiting = waiting_names(&server.layout.data_dir)
         .filter_map(|name| segment_number(&name, bytes))
@@ -235,18 +239,14 @@ async fn history(
     archive: &Archive,
     data_dir: &Path,
     timeline: TimelineId,
-) -> Result<TimelineHistory, String> {
+) -> Result<TimelineHistory> {
     match read_history(data_dir, timeline) {
         Ok(ancestors) => Ok(TimelineHistory::new(timeline, ancestors)),
         Err(_) => archive.history(timeline).await,
     }
 }
 
-async fn last_time(
-    wal: &mut ArchivedWal,
-    number: u64,
-    local: Option<File>,
-) -> Result<Option<i64>, String> {
+async fn last_time(wal: &mut ArchivedWal, number: u64, local: Option<File>) -> Result<Option<i64>> {
     let segment = match local {
         Some(file) => Some(wal.parse(number, file)),
         None => wal.read_segment(number).await?,

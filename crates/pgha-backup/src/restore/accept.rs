@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use pgha_core::journal::Restore;
 use pgha_core::lineage::Position;
 use pgha_core::operation::{Change, Record, Update};
@@ -65,11 +66,11 @@ async fn start(
             "archiving the latest WAL, which the restore discards".to_owned(),
         );
         let archived = timeout(ARCHIVE_TIMEOUT, archive_all(node, &primary.node)).await;
-        if let Err(why) = archived.unwrap_or_else(|_| Err("it timed out".to_owned())) {
+        if let Err(why) = archived.unwrap_or_else(|_| Err(anyhow!("it timed out"))) {
             send_progress(
                 sender,
                 format!(
-                    "could not archive it, so only the previous data on {name} will have it: {why}"
+                    "could not archive it, so only the previous data on {name} will have it: {why:#}"
                 ),
             );
         }
@@ -99,9 +100,6 @@ async fn start(
 
 async fn check(node: &Node, record: &Record, staged: &RestoreRecord) -> Result<(), Status> {
     let (joined, name) = (node.require_joined()?, &node.config.name);
-    if !commit::are_recorded(joined) {
-        return Err(Refused::from("not all members run pgha 0.5.0 or later").into());
-    }
     commit::check_conflict(joined, record).await?;
     preview::ensure_not_accepted(node).map_err(Refused::from)?;
     joined

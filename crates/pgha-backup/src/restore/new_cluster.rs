@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::{fs, io};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::TimelineId;
@@ -52,7 +52,7 @@ pub fn main(args: &RestoreArgs) -> ExitCode {
     run_main(restore(args))
 }
 
-async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+async fn restore(args: &RestoreArgs) -> Result<()> {
     refuse_root(nix::unistd::geteuid())?;
     let config = Config::load(&args.config, &ProcessEnv::current()?)?;
     let own = config.backup.as_ref();
@@ -107,12 +107,11 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let installation =
         choose_version(&mut tool, &args.to, find_binaries(&config.postgres)?).await?;
     let timeline = args.timeline.map(TimelineId);
-    let start = RestoreStart::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
-    let mut start = start.map_err(anyhow::Error::msg)?;
+    let mut start = RestoreStart::find(&tool, &args.to, timeline, args.wal.as_deref()).await?;
     let is_copy = tool.stanza != config.cluster;
     if is_copy {
-        let highest = highest_timeline(&tool, &config.cluster).await;
-        start.highest = start.highest.max(highest.map_err(anyhow::Error::msg)?);
+        let highest = highest_timeline(&tool, &config.cluster).await?;
+        start.highest = start.highest.max(highest);
     }
     fs::DirBuilder::new()
         .recursive(true)
@@ -145,7 +144,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         if is_empty(&recovery.data_dir)? {
             remove_durably(&unfinished)?;
         }
-        bail!(why);
+        return Err(why);
     }
     let mut overrides = Vec::from_iter(recovery.libraries.as_deref().map(|list| (LIBRARIES, list)));
     if is_copy
@@ -175,7 +174,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
 }
 
 /// The highest timeline that an earlier copy with this name has archived.
-async fn highest_timeline(tool: &Pgbackrest, cluster: &str) -> Result<TimelineId, String> {
+async fn highest_timeline(tool: &Pgbackrest, cluster: &str) -> Result<TimelineId> {
     let tool = Pgbackrest {
         stanza: cluster.to_owned(),
         former: None,
@@ -197,7 +196,7 @@ async fn recover(
     target: &Target,
     start: RestoreStart,
     is_copy: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let on_progress = |text: String| eprintln!("pgha: {}", single_line(&text));
     let resolved = recovery.resolve(target, start, &on_progress).await?;
     let (start, point) = recovery
@@ -209,15 +208,12 @@ async fn recover(
         &recovery.data_dir,
         start.history.timeline,
         start.highest.next(),
-    )
-    .map_err(|error| error.to_string())?;
+    )?;
     on_progress("replaying WAL".to_owned());
     let running = recovery.recover(&start, &point, &on_progress).await?;
     if is_copy {
         let detached = sql::detach_subscriptions(&running.connect().await?).await;
-        for name in
-            detached.map_err(|error| format!("could not disable a subscription: {error}"))?
-        {
+        for name in detached.context("could not disable a subscription")? {
             on_progress(format!(
                 "disabled subscription {name}, because this is a separate copy"
             ));
@@ -286,13 +282,8 @@ async fn choose_version(
     tool: &mut Pgbackrest,
     target: &Target,
     found: Installation,
-) -> anyhow::Result<Installation> {
-    let query = async |tool: &Pgbackrest| {
-        tool.info(REPOSITORY_TIMEOUT)
-            .await
-            .map_err(|failure| anyhow::anyhow!(failure.text))
-    };
-    let mut stanza = query(tool).await?;
+) -> Result<Installation> {
+    let mut stanza = tool.info(REPOSITORY_TIMEOUT).await?;
     let reaches_target = |backup: &Backup| last_before(std::iter::once(backup), target).is_some();
     let is_dated = matches!(target, Target::Backup(_) | Target::Time(_));
     if is_dated && !stanza.backups.iter().any(reaches_target) {
@@ -301,7 +292,7 @@ async fn choose_version(
             .iter()
             .rfind(|(_, backup)| reaches_target(backup))
             .map(|(id, _)| *id);
-        stanza = query(tool).await?;
+        stanza = tool.info(REPOSITORY_TIMEOUT).await?;
     }
     match stanza.major.filter(|major| *major != found.version.major) {
         Some(major) => found.find_major(major).with_context(|| {
@@ -313,7 +304,7 @@ async fn choose_version(
 
 /// Recovery takes a WAL file that it cannot read for the end of the WAL, and would report success
 /// without the commits in it.
-fn check_readable(directory: &Path) -> anyhow::Result<()> {
+fn check_readable(directory: &Path) -> Result<()> {
     let hint = |path: &Path| {
         format!(
             "could not read {} (--wal must be a directory whose files this user can read)",

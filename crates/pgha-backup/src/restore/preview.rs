@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use pgha_core::lineage::Lineage;
 use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
 use pgha_core::report::Restored;
@@ -29,7 +30,7 @@ use crate::recovery::target::ResolvedTarget;
 use crate::recovery::{Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
 use crate::repository::timeline::TimelineHistory;
 use crate::requests::archive_all;
-use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now, tasks};
+use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, message, now, tasks};
 
 const FILE: &str = "restored.json";
 /// Exists while the restored data is incomplete or being removed.
@@ -171,7 +172,7 @@ async fn stage(
         ));
     }
     let _alone = lock(backups).await?;
-    let job = backups.begin_job("a restore is running")?;
+    let job = backups.begin_job("a restore is running").map_err(message)?;
     let report_progress = |text: String| {
         job.set_progress(format!("a restore is running: {text}"));
         on_progress(text);
@@ -181,26 +182,31 @@ async fn stage(
         && let Err(why) = archive_all(node, &record.node).await
     {
         report_progress(format!(
-            "the latest WAL may be missing from the repository: {why}"
+            "the latest WAL may be missing from the repository: {why:#}"
         ));
     }
     // Fails if the backups belong to another cluster.
-    backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    backups
+        .query_repository(REPOSITORY_TIMEOUT)
+        .await
+        .map_err(message)?;
     let timeline = request.timeline.map(TimelineId);
-    let start = RestoreStart::find(&backups.tool, &target, timeline, None).await?;
+    let start = RestoreStart::find(&backups.tool, &target, timeline, None)
+        .await
+        .map_err(message)?;
     let resolved = recovery.resolve(&target, start, &report_progress).await;
     // An earlier restore stays if the target is wrong.
     if resolved.is_ok() || recovery.copied.lock().is_some() {
         backups.preview.lock().await.take();
         abandon(backups)?;
     }
-    let resolved = resolved?;
+    let resolved = resolved.map_err(message)?;
     let preview = async {
         let (start, point) = recovery
             .restore_intact(&target, resolved, &report_progress)
             .await?;
         let mut running = recovery.recover(&start, &point, &report_progress).await?;
-        let mut end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
+        let mut end = running.end.take().with_context(|| recovery.exit_reason())?;
         // PostgreSQL does not count the commit at which replay has stopped.
         let known = point
             .until
@@ -210,22 +216,23 @@ async fn stage(
             running.stop().await?;
             let before = ResolvedTarget::at(StopPoint::Before(row));
             running = recovery.recover(&start, &before, &report_progress).await?;
-            end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
+            end = running.end.take().with_context(|| recovery.exit_reason())?;
         }
         let until = until.unwrap_or_else(|| "the end of the backup".to_owned());
-        Ok::<_, String>((running, end.lsn, until, start.history.timeline_at(end.lsn)))
+        anyhow::Ok((running, end.lsn, until, start.history.timeline_at(end.lsn)))
     };
     let (running, end, until, timeline) = match preview.await {
         Ok(preview) => preview,
         Err(why) => {
             let _ = recovery.remove().await;
-            return Err(why);
+            return Err(message(why));
         }
     };
     let in_history = forks_in_history(&recovery.data_dir, timeline, &state.lineage);
     let fork_ids = running
         .connect()
-        .await?
+        .await
+        .map_err(message)?
         .fork_rows(QUERY_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
@@ -315,7 +322,12 @@ pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
             tasks::spawn(async move {
                 match recovery.remove().await {
                     Ok(()) => drop(fs::remove_file(unfinished)),
-                    Err(why) => tracing::warn!(why, "could not remove an unfinished restore"),
+                    Err(why) => {
+                        tracing::warn!(
+                            why = message(why),
+                            "could not remove an unfinished restore"
+                        );
+                    }
                 }
                 drop(alone);
             });
@@ -339,7 +351,7 @@ pub(crate) async fn cancel_restore(
         compat::put_back(node, former)?;
     }
     abandon(backups)?;
-    recovery(server, backups).remove().await?;
+    recovery(server, backups).remove().await.map_err(message)?;
     Ok(format!("restore cancelled: {name} has its original data"))
 }
 

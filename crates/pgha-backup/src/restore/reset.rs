@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::text::single_line;
@@ -42,7 +42,7 @@ pub fn main(args: &ResetArgs) -> ExitCode {
     run_main(reset(args))
 }
 
-async fn reset(args: &ResetArgs) -> anyhow::Result<()> {
+async fn reset(args: &ResetArgs) -> Result<()> {
     refuse_root(nix::unistd::geteuid())?;
     let config = Config::load(&args.config, &ProcessEnv::current()?)?;
     ensure!(
@@ -67,7 +67,7 @@ async fn reset(args: &ResetArgs) -> anyhow::Result<()> {
             data_dir.display()
         );
         // Before anything changes, so that an unreachable repository costs no settings.
-        let stored = stored_settings(&config).await.map_err(anyhow::Error::msg).context(
+        let stored = stored_settings(&config).await.context(
             "could not read the cluster's settings from the backup repository (unset backup.repository to do without them)",
         )?;
         let settings = stored.settings_for(data_dir, false);
@@ -88,21 +88,21 @@ async fn reset(args: &ResetArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn stored_settings(config: &Config) -> Result<ClusterFile, String> {
+async fn stored_settings(config: &Config) -> Result<ClusterFile> {
     let Some(backups) = Backups::new(config) else {
         return Ok(ClusterFile::default());
     };
     let host = backups.config.repository.member.as_ref();
     if let Some(host) = host.filter(|it| *it != config.name.as_str()) {
-        return Err(format!(
+        bail!(
             "it is on {host}: copy the directory here, and pass its path with --backup-repository"
-        ));
+        );
     }
-    conf(config, &backups.config)
-        .write()
-        .map_err(|error| error.to_string())?;
+    conf(config, &backups.config).write()?;
     let stanza = backups.tool.info(REPOSITORY_TIMEOUT).await?;
-    stanza.error.clone().map_or(Ok(()), Err)?;
+    if let Some(why) = &stanza.error {
+        bail!("{why}");
+    }
     match Archive::new(&backups.tool, &stanza) {
         Ok(archive) => Ok(archive.load_or_default(cluster_file::FILE).await?.0),
         Err(_) => Ok(ClusterFile::default()),
@@ -110,7 +110,7 @@ async fn stored_settings(config: &Config) -> Result<ClusterFile, String> {
 }
 
 /// Unlike after a restore, the certificates and the user's own archive are still there.
-fn detach(config: &Config) -> anyhow::Result<()> {
+fn detach(config: &Config) -> Result<()> {
     let data_dir = &config.postgres.data_dir;
     let mut given = Vec::new();
     for file in ["postgresql.conf", "postgresql.auto.conf"].map(|it| data_dir.join(it)) {
@@ -130,7 +130,7 @@ fn detach(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Replays all of the member's WAL, and starts a new timeline.
-fn promote(config: &Config, major: u32) -> anyhow::Result<()> {
+fn promote(config: &Config, major: u32) -> Result<()> {
     let data_dir = &config.postgres.data_dir;
     let installation = find_binaries(&config.postgres)?.find_major(major);
     let installation = installation.with_context(|| format!("install PostgreSQL {major}"))?;
@@ -157,7 +157,7 @@ fn promote(config: &Config, major: u32) -> anyhow::Result<()> {
 }
 
 /// Moves the Raft stores and the records of the former cluster into a new directory.
-fn move_state_aside(config: &Config) -> anyhow::Result<PathBuf> {
+fn move_state_aside(config: &Config) -> Result<PathBuf> {
     let home = &config.data_dir;
     let mut free = (1_u32..).map(|number| home.join(format!("before-reset-{number}")));
     let kept = free.find(|it| !it.exists()).context("no free name")?;

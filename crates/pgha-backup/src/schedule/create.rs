@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{Lsn, MemberName};
 use pgha_node::context::Node;
@@ -48,7 +49,7 @@ pub(crate) async fn take_backup(
     job: BackupJob,
     kind: Option<Kind>,
     on_progress: BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let directory = &backups.config.directory;
     wait_until_archiving(node, backups, true).await?;
     // The scheduler's scans report a failure.
@@ -82,10 +83,10 @@ pub(crate) async fn take_backup(
             }
             Err(why) => {
                 tracing::warn!(
-                    why,
+                    why = format!("{why:#}"),
                     "backup failed on {name}; taking it on the primary instead"
                 );
-                on_progress(format!("backup failed on {name}: {why}"));
+                on_progress(format!("backup failed on {name}: {why:#}"));
             }
         }
     }
@@ -98,7 +99,7 @@ pub(crate) async fn take_backup(
             Ok(()) => Ok(text),
             Err(why) => {
                 backups.state().unverified_backups += 1;
-                Err(format!("{text}, but {why}"))
+                Err(anyhow!("{text}, but {why:#}"))
             }
         },
         failed => failed,
@@ -113,8 +114,9 @@ pub(crate) async fn take_backup(
             }
         }
         Err(why) => {
+            let why = format!("{why:#}");
             tracing::error!(why, "the backup failed");
-            backups.state().last_failure = Some((why.clone(), Instant::now()));
+            backups.state().last_failure = Some((why, Instant::now()));
         }
     }
     backups.repository_changed.notify_one();
@@ -133,15 +135,15 @@ pub(crate) fn needs_full_backup(backups: &Backups) -> bool {
 
 /// Reads back that the repository can restore the present. This comes before the job finishes, or
 /// the same backup would be due again.
-async fn verify(node: &Node, backups: &Backups) -> Result<(), String> {
-    let unread = |why| format!("the repository could not be checked afterwards: {why}");
+async fn verify(node: &Node, backups: &Backups) -> Result<()> {
+    let unread = "the repository could not be checked afterwards";
     backups.scan_cache.lock().await.has_rechecked = false;
-    let mut coverage = windows::scan(node, backups).await.map_err(unread)?;
+    let mut coverage = windows::scan(node, backups).await.context(unread)?;
     if coverage.problem.is_some() {
         update_record(node, backups, |record| record.closed_gaps = coverage.gaps).await?;
-        coverage = windows::scan(node, backups).await.map_err(unread)?;
+        coverage = windows::scan(node, backups).await.context(unread)?;
     }
-    coverage.problem.map_or(Ok(()), Err)
+    coverage.problem.map_or(Ok(()), |why| Err(anyhow!(why)))
 }
 
 /// pgBackRest rejects a new primary whose control file still names the previous timeline.
@@ -161,7 +163,7 @@ pub(crate) async fn take_backup_on_replica(
     plan: Plan,
     remote: &RemotePrimary,
     on_progress: BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let job = backups.begin_job(BACKUP_RUNNING)?;
     run_local_backup(node, backups, plan, Some(remote), &job, &on_progress).await
 }
@@ -173,7 +175,7 @@ async fn run_local_backup(
     remote: Option<&RemotePrimary>,
     job: &BackupJob,
     on_progress: &BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let name = &node.config.name;
     let began = Instant::now();
     let mut arguments = vec![
@@ -211,7 +213,7 @@ async fn run_local_backup(
                 }
             }
         });
-    ran.await.map_err(|failure| failure.text)?;
+    ran.await?;
     let seconds = began.elapsed().as_secs();
     // Without an earlier backup, pgBackRest takes a full one whatever was requested.
     let kind = if label.ends_with('F') {
@@ -221,13 +223,13 @@ async fn run_local_backup(
     };
     let text = format!("{name} completed {kind} backup {label} in {seconds} s");
     if !skips_expiry && let Err(why) = expire(node, backups).await {
-        return Err(format!("{text}, but could not expire older backups: {why}"));
+        bail!("{text}, but could not expire older backups: {why:#}");
     }
     Ok(text)
 }
 
 /// Applies the retention policy, unless that could remove the last intact backup.
-async fn expire(node: &Node, backups: &Backups) -> Result<(), String> {
+async fn expire(node: &Node, backups: &Backups) -> Result<()> {
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
     let owner: Option<OwnerRecord> = Archive::new(&backups.tool, &stanza)?.load(FILE).await?;
     let is_worse = stanza.backups.last().is_some_and(|it| it.has_errors)
@@ -295,7 +297,7 @@ async fn request_backup(
     name: &MemberName,
     plan: Plan,
     on_progress: &BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let request = v1::RunBackupRequest {
         what: What::Backup.into(),
         kind: plan.kind.to_string(),

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::repository::ownership::Archiving;
 use crate::restore::preview;
-use crate::{BACKUP_RUNNING, Backups, findings, now, tasks};
+use crate::{BACKUP_RUNNING, Backups, findings, message, now, tasks};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
@@ -193,7 +193,7 @@ fn start_due_job(
             if let Err(why) =
                 restore_test::run_on_best_member(&node, &backups, Box::new(|_| {})).await
             {
-                tracing::warn!(why, "test restore failed");
+                tracing::warn!(why = message(why), "test restore failed");
                 backups.state().restore_test_failed_at = Some(Instant::now());
             }
         });

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::{Context as _, Result, bail};
 use pgha_core::report::{MemberReport, RestoreTest};
 use pgha_core::{Lsn, TimelineId};
 use pgha_node::context::Node;
@@ -46,14 +47,14 @@ pub(crate) async fn run_on_best_member(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     on_progress: BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     if let Some(name) = create::eligible_replica(node) {
         let request = v1::RunBackupRequest {
             what: What::Proof.into(),
             ..v1::RunBackupRequest::default()
         };
         let result = run_on(node, &name, request, &on_progress).await;
-        return result.map_err(|why| format!("{name}: {why}"));
+        return result.with_context(|| name.to_string());
     }
     run_restore_test(node, backups, on_progress).await
 }
@@ -63,11 +64,11 @@ pub(crate) async fn run_restore_test(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     on_progress: BoxedProgressFn,
-) -> Result<String, String> {
+) -> Result<String> {
     let job = backups.begin_job("a test restore is running")?;
     let stanza = backups.query_repository(crate::REPOSITORY_TIMEOUT).await?;
     if stanza.backups.is_empty() {
-        return Err("there is no backup yet: take one with `pgha-ctl backup now`".to_owned());
+        bail!("there is no backup yet: take one with `pgha-ctl backup now`");
     }
     let present = archive_present(node).await?;
     let start = RestoreStart::find(
@@ -87,7 +88,7 @@ pub(crate) async fn run_restore_test(
     let test = RestoreTest {
         at: u64::try_from(now()).unwrap_or_default(),
         seconds,
-        failed: outcome.as_ref().err().cloned(),
+        failed: outcome.as_ref().err().map(|why| format!("{why:#}")),
     };
     let written = serde_json::to_vec(&test).map_err(std::io::Error::other);
     let written =
@@ -106,17 +107,20 @@ pub(crate) async fn run_restore_test(
             Ok(text)
         }
         Err(why) => {
-            tracing::error!(why, "test restore of backup {label} failed");
+            tracing::error!(
+                why = format!("{why:#}"),
+                "test restore of backup {label} failed"
+            );
             Err(why)
         }
     }
 }
 
 /// Archives the primary's WAL, and returns its position. `None` without a primary.
-async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>, String> {
+async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>> {
     let joined = node
         .joined()
-        .ok_or("this member has not joined a cluster")?;
+        .context("this member has not joined a cluster")?;
     let Some(primary) = joined.raft.state().borrow().state.primary().cloned() else {
         return Ok(None);
     };
@@ -124,7 +128,7 @@ async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>, Strin
         .latest_reports()
         .report(&primary.node)
         .and_then(|it| it.received)
-        .ok_or("the primary's WAL position is unknown")?;
+        .context("the primary's WAL position is unknown")?;
     archive_all(node, &primary.node).await?;
     Ok(Some((primary.timeline, end)))
 }
@@ -136,9 +140,9 @@ async fn restore_and_verify(
     target: &Target,
     job: &BackupJob,
     on_progress: &BoxedProgressFn,
-) -> Result<(), String> {
+) -> Result<()> {
     let server = node.server.as_ref();
-    let server = server.ok_or("a witness has no PostgreSQL")?;
+    let server = server.context("a witness has no PostgreSQL")?;
     let directory = backups.config.directory.join("proof");
     let recovery = Recovery::beside(server, backups, directory, Purpose::RestoreTest);
     let report_progress = |text: &str| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pgha_core::alias_address::AliasRange;
 use pgha_core::report::Finding;
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
-use pgha_core::{ClusterState, Level, Settings};
+use pgha_core::{ClusterState, Settings};
 use pgha_data::Layout;
 use pgha_data::config::hba_line::HbaLine;
 use pgha_data::config::{
@@ -273,12 +273,9 @@ impl LocalPostgres {
                  that connect through the proxy: `{}`",
                 lines.join("`, `")
             ),
-            hint: match state.level < Level::V0_3 {
-                true => "upgrade every member to this pgha version".to_owned(),
-                false => "run `pgha-ctl settings set proxy.client_addresses=true` to enforce the \
+            hint: "run `pgha-ctl settings set proxy.client_addresses=true` to enforce the \
                           lines as written; clients that they do not allow will then be rejected"
-                    .to_owned(),
-            },
+                .to_owned(),
         })
     }
 }

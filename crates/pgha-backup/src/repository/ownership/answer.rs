@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::Result;
 use pgha_core::report::BackupReport;
 use pgha_node::context::{Event, Joined, Node};
 use pgha_runtime::tick;
@@ -43,7 +44,7 @@ fn lacks_primary(node: &Node, joined: &Joined) -> bool {
 
 /// The token stays. If this cluster's own primary has asked from across a partition, it recognizes
 /// the answer once it has learned the token.
-async fn answer(backups: &Backups) -> Result<(), String> {
+async fn answer(backups: &Backups) -> Result<()> {
     // A witness may lack access to the repository, which is no problem to report.
     let stanza = backups.tool.info(REPOSITORY_TIMEOUT).await?;
     let archive = Archive::new(&backups.tool, &stanza)?;

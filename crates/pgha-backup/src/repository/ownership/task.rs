@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use pgha_core::operation::Change;
-use pgha_core::{ClusterState, Level, Lsn, TimelineId};
+use pgha_core::{ClusterState, Lsn, TimelineId};
 use pgha_data::segment_number;
 use pgha_data::timeline::history_path;
 use pgha_node::context::Node;
@@ -21,7 +22,8 @@ use super::policy::{Claim, Contents, Next, POLL_INTERVAL, new_start};
 use crate::repository::archive::{Archive, Listing};
 use crate::repository::foreign_backups;
 use crate::repository::owner_file::{Branch, FILE, OwnerRecord};
-use crate::{Backups, now, primary_state, sql};
+use crate::requests::refusal;
+use crate::{Backups, message, now, primary_state, sql};
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -60,9 +62,6 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
         let before = backups.state().archiving.clone();
         let result = match primary_state(&node) {
             None => Ok(Archiving::NotPrimary),
-            Some(view) if view.state.level < Level::V0_5 => {
-                Ok(Archiving::On(view.state.lineage.head))
-            }
             Some(view) => {
                 owner
                     .compared_at
@@ -82,7 +81,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
                 before
             }
             Archiving::Refused(_) => before,
-            _ => Archiving::Pending(why),
+            _ => Archiving::Pending(message(why)),
         });
         match archiving {
             Archiving::On(timeline) => record_timeline(&backups.config.directory, timeline),
@@ -102,7 +101,7 @@ async fn poll(
     state: &ClusterState,
     owner: &mut Owner,
     began: Instant,
-) -> Result<Archiving, String> {
+) -> Result<Archiving> {
     let archive = backups.archive().await?;
     let found: Option<OwnerRecord> = archive.load(FILE).await?;
     let next = found.as_ref().map_or(Next::TakeOver, |record| {
@@ -191,7 +190,7 @@ async fn poll(
     };
     // The record still names this cluster, and nobody has asked.
     let error = match written {
-        Err(why) if next == Next::Keep && primary_state(node).is_some() => Some(why),
+        Err(why) if next == Next::Keep && primary_state(node).is_some() => Some(message(why)),
         written => written.map(|()| None)?,
     };
     backups.state().record_error = error;
@@ -201,7 +200,7 @@ async fn poll(
     if contents.highest < start && state.timeline_min < Some(start) {
         commit_own(node, Change::SkipToTimeline(start))
             .await
-            .map_err(|status| status.message().to_owned())?;
+            .map_err(refusal)?;
     }
     if timeline < start {
         return Ok(Archiving::Pending(format!(
@@ -224,7 +223,7 @@ async fn contents(
     listing: &Listing,
     timeline: TimelineId,
     former: Option<TimelineId>,
-) -> Result<Contents, String> {
+) -> Result<Contents> {
     let own = archive.last_segment(listing, timeline).await?;
     let former = match former {
         Some(former) => archive.last_segment(listing, former).await?,
@@ -248,8 +247,8 @@ async fn write(
     backups: &Backups,
     archive: &Archive,
     record: &mut OwnerRecord,
-) -> Result<(), String> {
-    primary_state(node).ok_or("this member is no longer the primary")?;
+) -> Result<()> {
+    primary_state(node).context("this member is no longer the primary")?;
     // Failed writes share a token, or they would push the valid one out of the members' memory.
     record.token = *backups
         .state()
@@ -274,7 +273,7 @@ pub(crate) async fn update_record(
     node: &Node,
     backups: &Backups,
     change: impl FnOnce(&mut OwnerRecord),
-) -> Result<(), String> {
+) -> Result<()> {
     let owner = backups.owner.lock().await;
     let archive = backups.archive().await?;
     let found: Option<OwnerRecord> = archive.load(FILE).await?;
@@ -283,7 +282,7 @@ pub(crate) async fn update_record(
     };
     let mut record = found
         .filter(is_own)
-        .ok_or("this cluster does not own the repository")?;
+        .context("this cluster does not own the repository")?;
     change(&mut record);
     write(node, backups, &archive, &mut record).await
 }
@@ -293,7 +292,7 @@ pub(crate) async fn wait_until_archiving(
     node: &Node,
     backups: &Backups,
     asks_again: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     if asks_again {
         let mut owner = backups.owner.lock().await;
         if owner.claim == Claim::Refused {
@@ -318,14 +317,14 @@ pub(crate) async fn wait_until_archiving(
         match archiving {
             Archiving::On(_) => return Ok(()),
             Archiving::Refused(other) => {
-                return Err(format!(
+                bail!(
                     "another cluster archives to this repository ({other}): stop it, or set a different backup.repository"
-                ));
+                );
             }
             _ if Instant::now() < until && !is_replaced => sleep(WAIT_POLL_INTERVAL).await,
-            Archiving::Pending(why) => return Err(format!("WAL archiving has not started: {why}")),
+            Archiving::Pending(why) => bail!("WAL archiving has not started: {why}"),
             Archiving::NotPrimary => {
-                return Err(format!("{} is no longer the primary", node.config.name));
+                bail!("{} is no longer the primary", node.config.name);
             }
         }
     }

@@ -41,7 +41,7 @@ const PROMOTE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
 /// PostgreSQL has exited. Returns false if there is no archive.
-pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<bool, String>> + Send + Sync>;
+pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, anyhow::Result<bool>> + Send + Sync>;
 
 /// Clones from the backup repository. Returns false if a base backup should be taken instead.
 pub type RepositoryClone =

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pgha_core::command::Opened;
 use pgha_core::decide::JobDone;
 use pgha_core::lineage::Position;
-use pgha_core::{Epoch, Level, Mono, StartKind};
+use pgha_core::{Epoch, Mono, StartKind};
 use pgha_data::files::blocking_io;
 use pgha_data::{replayed_segment, restored, timeline};
 use pgha_guard::clock;
@@ -209,7 +209,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         .await;
     let fork_row_lsn = match stored {
         // Only a primary can vacuum.
-        Err(error) if error.is_wraparound_stop() && context.state.level >= Level::V0_6 => {
+        Err(error) if error.is_wraparound_stop() => {
             blocking_io(|| {
                 store_fork_in_history(&server.layout.data_dir, record.timeline, &fork.fork_id)
             })?;

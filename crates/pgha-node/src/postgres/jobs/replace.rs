@@ -56,9 +56,9 @@ pub(super) async fn clone(
                     rewound: None,
                 });
             }
-            Err(why) if context.cancel.is_cancelled() => bail!("{why}"),
+            Err(why) if context.cancel.is_cancelled() => return Err(why),
             Err(why) => tracing::warn!(
-                why,
+                why = format!("{why:#}"),
                 "could not fetch the missing WAL from the archive: re-cloning instead"
             ),
         }
