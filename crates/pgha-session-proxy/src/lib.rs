@@ -10,7 +10,6 @@ mod accept;
 mod config;
 mod driver;
 mod metrics;
-mod order;
 mod poll;
 mod registry;
 mod shared;

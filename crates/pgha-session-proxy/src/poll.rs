@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::ErrorKind;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use pgha_core::continuity::{MemberStatus, REPLAY_WAIT_MAX, ServerId};
+use pgha_core::continuity::{MemberStatus, ServerId};
 use pgha_http_client::{Connection, StatusCode};
 use pgha_postgres::LibpqTls;
 use pgha_proxy::Route;
@@ -28,8 +27,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// During a drain, how often the sessions are counted and how often the member is polled.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long requests wait for the replays of all proxies.
-const YIELD_MAX: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Runs one poller for each member.
@@ -57,7 +54,6 @@ pub(crate) async fn poll_members(
 async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
     let mut client = Client::new(&shared, &address);
     let (mut last, mut has_warned): (Option<MemberStatus>, _) = (None, false);
-    let mut announced = None;
     loop {
         let path = next_request(&shared, &address, last.as_ref()).await;
         let asked_at = now();
@@ -88,44 +84,9 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
         if primary != before {
             tracing::info!("keeping sessions on the primary at {address}");
         }
-        let own = last.as_ref().and_then(|it| Some(it.server?.id));
-        if let Some(primary) =
-            own.filter(|it| shared.config.session.replays && Some(*it) == primary)
-            && announced.replace(primary) != Some(primary)
-        {
-            tokio::spawn(release_requests(
-                Arc::clone(&shared),
-                address.clone(),
-                primary,
-            ));
-        }
         if last.is_none() {
             sleep(RETRY_DELAY).await;
         }
-    }
-}
-
-/// Lets requests go to a new primary once every proxy has replayed its answered statements.
-async fn release_requests(shared: Arc<Shared>, address: MemberAddress, primary: ServerId) {
-    let mut replayed = pin!(async {
-        while shared.registry.has_sessions_before(primary) || !shared.replays.is_empty() {
-            sleep(DRAIN_CHECK_INTERVAL).await;
-        }
-        let path = format!(
-            "/sessions/replayed?proxy={}&server={}",
-            shared.id, primary.started_at
-        );
-        // A member before version 0.6 has no such path.
-        let _ = Client::new(&shared, &address).get::<()>(&path).await;
-    });
-    let is_late = timeout(YIELD_MAX, &mut replayed).await.is_err();
-    shared.update_view(|view| {
-        if shared.history.read().primary() == Some(primary) {
-            view.released = Some(primary);
-        }
-    });
-    if is_late {
-        let _ = timeout(REPLAY_WAIT_MAX, replayed).await;
     }
 }
 

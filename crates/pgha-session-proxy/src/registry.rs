@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pgha_core::continuity::ServerId;
 use pgha_proxy::PortKind;
 use tokio::sync::{mpsc, oneshot};
 
@@ -66,15 +65,6 @@ impl Drop for Registration {
 impl Registry {
     pub(crate) fn has_sessions_on(&self, member: &Member) -> bool {
         self.locations.lock().values().any(|it| member.carries(it))
-    }
-
-    /// Whether a session has yet to notice that its server is no longer the primary.
-    pub(crate) fn has_sessions_before(&self, primary: ServerId) -> bool {
-        let is_former = |server: ServerId| server.is_primary && server != primary;
-        self.locations
-            .lock()
-            .values()
-            .any(|it| it.server.is_some_and(is_former))
     }
 
     pub(crate) async fn cancel(&self, key: &[u8]) -> Option<CancelTarget> {

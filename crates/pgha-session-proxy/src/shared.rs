@@ -14,7 +14,6 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::order::ReplayQueue;
 use crate::registry::Registry;
 use crate::takeover::CancelRelay;
 use crate::view::View;
@@ -74,8 +73,6 @@ pub(crate) struct Shared {
     pub(crate) early_turns: Arc<Semaphore>,
     early_turn_count: AtomicUsize,
     pub(crate) restore_turns: Arc<Semaphore>,
-    pub(crate) replay_turns: Arc<Semaphore>,
-    pub(crate) replays: Arc<ReplayQueue>,
     pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
     /// Whether a server is shutting down.
     pub(crate) shutdowns: Cache<ServerId, bool>,
@@ -104,8 +101,6 @@ impl Shared {
             early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MIN)),
             early_turn_count: AtomicUsize::new(LEAVING_EARLY_MIN),
             restore_turns: Arc::new(Semaphore::new(RESTORING_IDLE_MAX)),
-            replay_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
-            replays: Arc::default(),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
         }

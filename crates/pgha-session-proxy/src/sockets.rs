@@ -31,13 +31,7 @@ pub(crate) struct Sockets {
 fn observable(session: &Session) -> impl PartialEq + use<> {
     let need = session.need();
     let is_urgent = need != Need::Nothing && session.is_client_waiting();
-    (
-        need,
-        is_urgent,
-        session.is_asking(),
-        session.has_events(),
-        session.replay_position(),
-    )
+    (need, is_urgent, session.is_asking(), session.has_events())
 }
 
 impl Sockets {

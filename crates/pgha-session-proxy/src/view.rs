@@ -69,8 +69,6 @@ pub(crate) struct View {
     pub(crate) stage: Stage,
     /// The latest known primary.
     primary: Option<ServerId>,
-    /// The latest primary on which replays no longer hold back other requests.
-    pub(crate) released: Option<ServerId>,
     /// When the primary began to drain, until it has a successor.
     switching_since: Option<Mono>,
 }
@@ -141,11 +139,6 @@ impl View {
     fn serving_primary(&self) -> Option<&Member> {
         let member = self.member_of(self.primary?)?;
         (member.is_serving && !member.is_draining).then_some(member)
-    }
-
-    /// Whether requests have to wait for the replays on a new primary.
-    pub(crate) fn awaits_replays(&self) -> bool {
-        self.primary.is_some() && self.primary != self.released
     }
 
     pub(crate) fn is_draining(&self, server: ServerId) -> bool {

@@ -63,8 +63,6 @@ pub(crate) struct XidRange {
     pub(crate) lost_from: u64,
     /// Whether all lower IDs still denote the same transactions.
     pub(crate) is_exact: bool,
-    /// No later primary has assigned a lower ID. 0 if that is not known.
-    pub(crate) new_from: u64,
 }
 
 impl History {
@@ -145,7 +143,6 @@ impl History {
         let mut xids = XidRange {
             lost_from: u64::MAX,
             is_exact: true,
-            new_from: u64::MAX,
         };
         let (mut may_have_lost, mut allows_replay) = (false, true);
         if old.server == new {
@@ -169,7 +166,6 @@ impl History {
             };
             allows_replay &= change.allows_replay;
             may_have_lost |= !self.keeps(change, old);
-            xids.new_from = xids.new_from.min(change.first_xid.unwrap_or(0));
             if change.retained != Retained::All {
                 xids.lost_from = xids.lost_from.min(change.first_xid.unwrap_or(u64::MAX));
                 xids.is_exact &= change.first_xid.is_some();

@@ -4,8 +4,8 @@
 //! a [`Need`] come out. It upholds guarantee P16:
 //!
 //! - A write is never committed twice.
-//! - A replayed transaction continues only if the client would have received the same results, and
-//!   no other transaction can have written the rows that it had locked.
+//! - A transaction is replayed only if its answered statements have neither written nor locked a
+//!   row, and continues only if the client would have received the same results.
 //! - The outcome of a commit is reported only if it is certain.
 //! - A session continues only with all of its state, on a server that has everything that the
 //!   session wrote or read.

@@ -160,7 +160,7 @@ impl Builder {
             match (&used_kind[..], used) {
                 (b"foreign", _) => this.add(key, Work::FOREIGN, "foreign "),
                 (b"unlogged", _) => this.add(key, Work::UNLOGGED, "unlogged "),
-                (b"rule", _) => this.add(key, Work::NOTIFY | Work::OVERWRITE, ""),
+                (b"rule", _) => this.add(key, Work::NOTIFY, ""),
                 (_, Some(used)) => {
                     let object = Object::new(how(used_kind), used);
                     if key.is_some() || is_general(object) {

@@ -94,7 +94,7 @@ pub enum ReplayOutcome {
     Succeeded,
     /// It ran again, and was rolled back because a result differed.
     DifferentResult,
-    /// It had changed or locked rows, and another transaction may have changed them since.
+    /// A statement whose result the client has received may have written or locked a row.
     PossibleConflict,
     /// A cancel request, a timeout, a planned stop or another failure came in between.
     Interrupted,
@@ -110,8 +110,7 @@ pub enum ReplayOutcome {
     UnloggedTable,
     /// It was chained, shared a request with another one, or was being rolled back.
     NotRecorded,
-    /// An operator restored the data, forced the promotion or restarted the primary in place, or a
-    /// member is too old to say.
+    /// An operator restored the data, forced the promotion or restarted the primary in place.
     Forced,
 }
 

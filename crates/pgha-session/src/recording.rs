@@ -1,13 +1,10 @@
 //! What a replay needs of a transaction: its requests, and a hash of what the client has received.
 
-use std::collections::VecDeque;
-
-use pgha_core::Mono;
 use ring::digest::{Context, SHA256};
 
 use crate::reason::ReplayOutcome;
 use crate::state::PreparedStatements;
-use crate::wire::{Fields, Message};
+use crate::wire::Message;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
@@ -15,6 +12,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Transcript {
     pub(crate) length: usize,
     hash: Context,
+    /// The server has not confirmed that the statements behind these responses only read.
+    pub(crate) may_show_writes: bool,
 }
 
 impl Default for Transcript {
@@ -22,12 +21,16 @@ impl Default for Transcript {
         Self {
             length: 0,
             hash: Context::new(&SHA256),
+            may_show_writes: false,
         }
     }
 }
 
 impl Transcript {
-    pub(crate) fn append(&mut self, bytes: &[u8]) {
+    /// `is_unchecked` is [`Relay::has_unchecked_results`](crate::relay::Relay). Such results count
+    /// only once the client gets them, and the relay may withhold them.
+    pub(crate) fn append(&mut self, bytes: &[u8], is_unchecked: bool) {
+        self.may_show_writes = is_unchecked && (self.may_show_writes || !bytes.is_empty());
         self.length += bytes.len();
         self.hash.update(bytes);
     }
@@ -39,39 +42,12 @@ impl PartialEq for Transcript {
     }
 }
 
-/// Requests whose results the client has received, at least in part.
-pub(crate) struct Step {
-    /// Where they end in the recorded requests.
-    pub(crate) end: usize,
-    /// When the results arrived. `None` for plain reads, whose order no other session can notice.
-    pub(crate) answered_at: Option<Mono>,
-}
-
-/// The place of the next of these steps among those of all sessions.
-pub(crate) fn position(steps: &VecDeque<Step>) -> Option<Mono> {
-    steps.iter().find_map(|it| it.answered_at)
-}
-
-/// Whether some responses show that a statement has run.
-fn has_result(responses: &[u8]) -> bool {
-    let mut rest = Fields(responses);
-    while !rest.0.is_empty() {
-        if !b"123GSTZnt".contains(&rest.byte()) {
-            return true;
-        }
-        let length = usize::try_from(rest.int()).unwrap_or(0);
-        rest.take(length.saturating_sub(4));
-    }
-    false
-}
-
 #[derive(Default)]
 pub(crate) struct Recording {
     /// As of the start of the transaction.
     pub(crate) prepared: PreparedStatements,
     pub(crate) requests: Vec<u8>,
     pub(crate) responses: Transcript,
-    pub(crate) steps: VecDeque<Step>,
     /// Why the recording has stopped.
     pub(crate) refusal: Option<ReplayOutcome>,
 }
@@ -89,22 +65,6 @@ impl Recording {
             *self = Self::refused(ReplayOutcome::TooLarge);
         } else if self.refusal.is_none() {
             self.requests.extend_from_slice(message.bytes);
-        }
-    }
-
-    pub(crate) fn add_responses(&mut self, bytes: &[u8], answered_at: Option<Mono>) {
-        if self.refusal.is_some() {
-            return;
-        }
-        self.responses.append(bytes);
-        if has_result(bytes) {
-            let end = self.requests.len();
-            let extends =
-                |it: &Step| it.end == end || (it.answered_at, answered_at) == (None, None);
-            if self.steps.back().is_some_and(extends) {
-                self.steps.pop_back();
-            }
-            self.steps.push_back(Step { end, answered_at });
         }
     }
 }

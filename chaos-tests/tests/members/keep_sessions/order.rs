@@ -116,8 +116,6 @@ impl Connection {
 struct Load {
     last_id: AtomicI64,
     transactions: Mutex<BTreeMap<i64, Transaction>>,
-    /// A commit through a member's port fails all replays with row locks.
-    has_plain_writers: AtomicBool,
     should_stop: AtomicBool,
 }
 
@@ -187,20 +185,17 @@ impl Load {
     /// Runs one client, which reconnects to any of the `targets` whenever its session ends.
     async fn run_client(self: Arc<Self>, targets: Vec<Target>, seed: u64) -> anyhow::Result<()> {
         let (mut rng, is_plain) = (StdRng::seed_from_u64(seed), targets.len() > 1);
-        let is_wanted = || {
-            !self.should_stop.load(Relaxed) && (!is_plain || self.has_plain_writers.load(Relaxed))
-        };
-        while !self.should_stop.load(Relaxed) {
+        let is_wanted = || !self.should_stop.load(Relaxed);
+        while is_wanted() {
             sleep(Duration::from_millis(20)).await;
             let target = &targets[rng.random_range(0..targets.len())];
-            let connection = match (is_wanted(), is_plain) {
-                (false, _) => None,
-                (true, true) => target
+            let connection = match is_plain {
+                true => target
                     .connect(Duration::from_secs(3))
                     .await
                     .ok()
                     .map(Connection::Plain),
-                (true, false) => Client::connect(target).await.ok().map(Connection::Kept),
+                false => Client::connect(target).await.ok().map(Connection::Kept),
             };
             if let Some(mut connection) = connection {
                 while is_wanted() && self.transact(&mut connection, &mut rng).await? {}
@@ -299,7 +294,6 @@ async fn run_round(
     proxy: &Proxy,
     rng: &mut StdRng,
 ) -> anyhow::Result<()> {
-    load.has_plain_writers.store(rng.random(), Relaxed);
     let (primary, epoch) = recover(cluster).await?;
     let target = &proxy.read_write;
     let impatient = tokio::try_join!(Client::connect(target), Client::connect(target))?;

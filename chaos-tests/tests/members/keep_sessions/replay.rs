@@ -1,4 +1,4 @@
-//! The order of replays, and the objects that prevent them.
+//! Which transactions are replayed, and the objects that prevent it.
 
 use anyhow::ensure;
 use pgha_harness::Cluster;
@@ -9,7 +9,7 @@ use super::{LONG_LEASE_MS, Proxy, options};
 use crate::helpers::until_prints;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn workers_keep_their_jobs_and_obstacles_are_named() -> anyhow::Result<()> {
+async fn only_readers_are_replayed_and_obstacles_are_named() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(options(2, LONG_LEASE_MS)).await?;
     let proxy = Proxy::start(&mut cluster, &["--replay"]).await?;
     let mut import = Client::connect(&proxy.read_write).await?;
@@ -25,27 +25,23 @@ async fn workers_keep_their_jobs_and_obstacles_are_named() -> anyhow::Result<()>
     import.run("BEGIN").await?;
     import.run("TABLE staging").await?;
 
-    let mut workers = Vec::new();
-    for _ in 0..4 {
-        workers.push(Client::connect(&proxy.read_write).await?);
-    }
-    // Not in the order of their logins.
-    for index in [2, 0, 3, 1] {
-        workers[index].run("BEGIN").await?;
-        workers[index]
-            .run("SELECT id FROM jobs ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED")
-            .await?;
-    }
+    let mut reader = Client::connect(&proxy.read_write).await?;
+    reader.run("BEGIN").await?;
+    reader.run("SELECT count(*) FROM jobs").await?;
+    let mut worker = Client::connect(&proxy.read_write).await?;
+    worker.run("BEGIN").await?;
+    worker.run("SELECT id FROM jobs LIMIT 1 FOR UPDATE").await?;
+
     cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
-    for worker in &mut workers {
-        worker.run("SELECT 1").await?;
+    reader.run("SELECT 1").await?;
+    for client in [&mut import, &mut worker] {
+        client
+            .request(Simple("COMMIT"))
+            .await?
+            .assert_error("40001", 'I')?;
     }
-    import
-        .request(Simple("COMMIT"))
-        .await?
-        .assert_error("40001", 'I')?;
     proxy.until_logged("unlogged table staging").await?;
-    ensure!(proxy.reasons().await?["replayed"] == 4);
+    ensure!(proxy.reasons().await?["replayed"] == 1);
     cluster.finish();
     Ok(())
 }

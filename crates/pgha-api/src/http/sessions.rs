@@ -25,7 +25,6 @@ const REASON_BYTES_MAX: usize = 32;
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()
         .route("/sessions", get(status))
-        .route("/sessions/replayed", get(replayed))
         .route("/sessions/running", get(running))
 }
 
@@ -59,7 +58,6 @@ impl Poll {
             drained: self.drained,
             is_restoring: self.restoring > 0,
             replays: self.replays,
-            replayed: None,
             counts: SessionCounts {
                 kept: self.kept,
                 ended: ended.collect(),
@@ -103,27 +101,6 @@ fn wal_sample(http: &HttpState, status: &MemberStatus, arrived: Mono) -> Option<
         flush: wal.flush,
         insert: wal.insert,
     })
-}
-
-#[derive(Deserialize)]
-struct Replayed {
-    proxy: u64,
-    /// The start time of the new primary.
-    server: i64,
-}
-
-/// A proxy has replayed its answered statements. The response waits for the other proxies.
-async fn replayed(
-    State(http): State<HttpState>,
-    Extension(slot): Extension<ConnectionSlot>,
-    Query(Replayed { proxy, server }): Query<Replayed>,
-) -> Json<()> {
-    let proxies = &http.node.session_proxies;
-    proxies.record_replayed(proxy, server);
-    if slot.move_to_proxies() {
-        proxies.until_replayed().await;
-    }
-    Json(())
 }
 
 /// The start time of PostgreSQL, or `null` if it is shutting down or stopped. A shutdown and

@@ -16,7 +16,6 @@ use tokio::time::sleep;
 
 use crate::config::MemberAddress;
 use crate::metrics::Counted;
-use crate::order::Ticket;
 use crate::registry::{CancelRequest, Registration};
 use crate::shared::{CacheEntry, Shared, now};
 use crate::sockets::Sockets;
@@ -49,7 +48,6 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     view: watch::Receiver<Arc<View>>,
     registration: Registration,
-    ticket: Ticket,
     port: PortKind,
     peer: SocketAddr,
     session: Session,
@@ -80,7 +78,6 @@ impl Driver {
         Box::new(Self {
             view: shared.view.subscribe(),
             registration: Registration::new(&shared.registry, id),
-            ticket: Ticket::new(&shared.replays, id),
             shared,
             port,
             peer,
@@ -142,7 +139,7 @@ impl Driver {
         drop(running);
         self.handle_events();
         (self.turn, self.functions, self.search) = (None, None, None);
-        drop((self.registration, self.ticket, self.established));
+        drop((self.registration, self.established));
         self.sockets.flush(&self.session).await;
         self.sockets.client
     }

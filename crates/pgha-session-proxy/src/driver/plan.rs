@@ -46,8 +46,6 @@ impl Driver {
             Stage::Draining => self.session.shut_down(),
             Stage::Stopping => self.session.end(EndReason::ProxyShutdown),
         }
-        let replays = self.shared.config.session.replays && self.port == PortKind::ReadWrite;
-        self.session.set_yielding(replays && view.awaits_replays());
         if let Some(location) = location {
             let leaves_early = self.turn.is_some() && self.may_leave_early(&view);
             self.had_idle_turn =
@@ -84,9 +82,6 @@ impl Driver {
         {
             self.judge();
         }
-        let position = self.session.replay_position();
-        self.ticket
-            .move_to(position.filter(|_| self.port == PortKind::ReadWrite));
         if !self.session.is_asking() {
             self.functions = None;
         }
@@ -102,12 +97,11 @@ impl Driver {
             Need::Nothing | Need::Close => None,
             Need::Server => self.plan_connection(view),
             Need::History => Some(Task::Sleep(RETRY_DELAY * 4)),
-            Need::Turn => Some(Task::AwaitReplays(self.ticket.place())),
             Need::Functions => Some(self.after_turn(Task::LockFunctions)),
             Need::ShutdownCheck => self.session.server().map(Task::CheckShutdown),
         };
         let is_settled = task.is_none() && self.session.is_attached() && !self.session.is_asking();
-        if is_settled || matches!(task, Some(Task::Sleep(_) | Task::AwaitReplays(_))) {
+        if is_settled || matches!(task, Some(Task::Sleep(_))) {
             self.turn = None;
         }
         task
@@ -129,7 +123,6 @@ impl Driver {
     fn after_turn(&self, task: Task) -> Task {
         match self.turn.is_some() || self.established.is_none() {
             true => task,
-            false if self.ticket.place().is_some() => Task::TakeTurn(Queue::Replaying),
             false if self.session.is_client_waiting() => Task::TakeTurn(Queue::Waiting),
             false if self.session.is_attached() => Task::TakeTurn(Queue::Idle),
             false => Task::TakeTurn(Queue::Restoring),

@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::Mono;
 use pgha_core::continuity::ServerId;
 use pgha_session::{Encryption, Functions};
 use tokio::sync::OwnedSemaphorePermit;
@@ -21,8 +20,6 @@ use crate::upstream::{self, Stream};
 const FUNCTIONS_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long an idle session leaves the new server to those whose clients wait.
 const YIELD_MAX: Duration = Duration::from_secs(1);
-/// How long after its login a replay still waits for the earlier statements of other sessions.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A task keeps running for as long as the driver plans the same one.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,8 +29,6 @@ pub(super) enum Task {
     Connect(Arc<MemberAddress>),
     CheckShutdown(ServerId),
     LockFunctions,
-    /// For those ahead of this place.
-    AwaitReplays(Option<(Mono, usize)>),
 }
 
 /// The sessions among which one waits for its turn.
@@ -43,7 +38,6 @@ pub(super) enum Queue {
     Idle,
     LeavingEarly,
     Restoring,
-    Replaying,
 }
 
 pub(super) enum Done {
@@ -52,7 +46,6 @@ pub(super) enum Done {
     Connected(Arc<MemberAddress>, io::Result<(Stream, Option<Encryption>)>),
     Shutdown(bool),
     Functions(CacheEntry<Arc<Functions>>),
-    ReplayTurn,
 }
 
 /// Boxed, because it is much larger than the state of a session that only relays.
@@ -72,7 +65,6 @@ impl Driver {
                     Queue::Idle => &shared.idle_turns,
                     Queue::LeavingEarly => &shared.early_turns,
                     Queue::Restoring => &shared.restore_turns,
-                    Queue::Replaying => &shared.replay_turns,
                 };
                 let turn = Arc::clone(turns).acquire_owned().await.ok();
                 let until = now() + YIELD_MAX;
@@ -91,15 +83,6 @@ impl Driver {
             }
             Task::CheckShutdown(server) => {
                 Box::pin(async move { Done::Shutdown(is_shutting_down(&shared, server).await) })
-            }
-            Task::AwaitReplays(place) => {
-                let left = (self.connected_at + ORDER_TIMEOUT).since(now());
-                Box::pin(async move {
-                    if let Some(place) = place.filter(|_| !left.is_zero()) {
-                        let _ = tokio::time::timeout(left, shared.replays.until_first(place)).await;
-                    }
-                    Done::ReplayTurn
-                })
             }
             Task::LockFunctions => {
                 let names = ["database", "user"].map(|it| self.session.parameter(it).to_vec());
@@ -125,7 +108,6 @@ impl Driver {
                 self.search.iter_mut().for_each(Search::count_failure);
             }
             Done::Shutdown(is_shutdown) => self.session.resolve_termination(is_shutdown),
-            Done::ReplayTurn => self.session.take_turn(),
             Done::Functions(entry) => {
                 let cached = entry
                     .as_ref()

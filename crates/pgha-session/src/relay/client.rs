@@ -248,6 +248,8 @@ impl Relay {
                 } else if self.request.has_changed_result {
                     // Only an error on the server aborts the transaction.
                     self.execute(CHANGED_RESULT, to);
+                } else if !self.state.prepared.can_repeat(&statement) {
+                    return Err(Handled::Refused(EndReason::PreparedStatement));
                 } else {
                     statement.write(to);
                     self.pending.push_back(Pending::Reprepare(statement));

@@ -188,6 +188,9 @@ struct Transaction {
     xid: Option<u64>,
     /// Its ID was requested after its last statement.
     is_xid_current: bool,
+    /// A statement has returned results since the server last said that there is no ID.
+    has_unchecked_results: bool,
+    has_snapshot: bool,
     /// It was lost with a server. An aborted transaction on the new server takes its place.
     is_lost: bool,
     /// It was lost, and the client has not received the error yet.

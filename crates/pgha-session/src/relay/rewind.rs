@@ -1,10 +1,14 @@
 //! The relay's part in a replay.
 
-use super::{Doubt, Relay, Status};
+use super::{Doubt, Pending, Relay, Status};
 use crate::reason::ReplayOutcome;
 use crate::recording::Recording;
+use crate::sql::Kind;
 use crate::state::PreparedStatements;
-use crate::wire::Writer;
+use crate::wire::{Message, Writer};
+
+/// The command tags of reads that take a snapshot.
+const SNAPSHOT_TAGS: [&[u8]; 4] = [b"SELECT", b"DECLARE", b"COPY", b"CALL"];
 
 impl Relay {
     /// Starts to record the transaction that the client's next message begins.
@@ -36,9 +40,38 @@ impl Relay {
         })
     }
 
-    /// Whether a request of the proxy's own would run in the open transaction, and not end it.
-    pub(crate) fn accepts_own_request(&self) -> bool {
-        self.status == Status::InBlock && self.pending.is_empty() && !self.request.has_failed
+    /// Records a message from the server that answers a statement of the client.
+    pub(super) fn note_result(&mut self, message: Message<'_>) {
+        let Some(Pending::Execute(summary) | Pending::Query(summary)) = self.pending.front() else {
+            return;
+        };
+        let transaction = &mut self.transaction;
+        transaction.has_unchecked_results |= matches!(
+            summary.kind,
+            Kind::Atomic | Kind::Utility | Kind::Copy | Kind::Unpredictable
+        );
+        let has_tag = |tag: &&[u8]| message.body().0.starts_with(tag);
+        transaction.has_snapshot |= matches!(message.tag(), b'C' | b's')
+            && (summary.kind == Kind::Atomic || SNAPSHOT_TAGS.iter().any(has_tag));
+    }
+
+    /// Whether a statement that has returned results may have written or locked a row.
+    pub(crate) fn has_unchecked_results(&self) -> bool {
+        self.transaction.has_unchecked_results && self.is_primary != Some(false)
+    }
+
+    pub(crate) const fn has_xid(&self) -> bool {
+        self.transaction.xid.is_some()
+    }
+
+    /// Between the requests of a block, asks whether it has only read. The client does not wait.
+    pub(crate) fn check_results(&mut self, to: &mut Writer) {
+        let transaction = &self.transaction;
+        // The call must not take the first snapshot: `LOCK` and `SET TRANSACTION` come before it.
+        let can_ask = self.status == Status::InBlock && !self.is_busy() && transaction.has_snapshot;
+        if can_ask && transaction.has_unchecked_results && !transaction.has_written {
+            self.request_xid(true, to);
+        }
     }
 
     /// Makes the server send what it has yet to answer. Returns false if it waits for the client.

@@ -21,6 +21,7 @@ impl Relay {
         let is_own = self.pending.front().is_some_and(Pending::is_own)
             && !matches!(message.tag(), b'S' | b'A' | b'E');
         if !is_own {
+            self.note_result(message);
             self.update_withholding(message, to);
         }
         let is_expected = is_own || self.convert_response(message, to);
@@ -67,7 +68,10 @@ impl Relay {
             (Some(pending @ (Pending::Own(_) | Pending::Durability(_))), tag @ (b'D' | b'V')) => {
                 body.take(if tag == b'D' { 2 } else { 0 });
                 match pending {
-                    Pending::Own(_) => self.transaction.xid = body.value().and_then(number),
+                    Pending::Own(_) => {
+                        self.transaction.xid = body.value().and_then(number);
+                        self.transaction.has_unchecked_results &= self.has_xid();
+                    }
                     _ => self
                         .state
                         .note_synchronous_commit(body.value().unwrap_or_default()),

@@ -55,7 +55,7 @@ impl Session {
 
     /// Whether the client's requests wait in the proxy.
     pub(super) fn holds_requests(&self) -> bool {
-        !self.is_attached() || self.is_replaying() || self.is_paused()
+        !self.is_attached() || self.is_replaying()
     }
 
     /// Whether more bytes may be read from the server.
@@ -280,14 +280,17 @@ impl Session {
         {
             self.end(reason);
         }
+        if matches!(self.phase, Phase::Relaying) && self.may_replay() && !self.input.is_forwarding()
+        {
+            self.relay.check_results(&mut self.out.server);
+        }
         if self.is_replaying() {
             return self.continue_replay();
         }
         if self.relay.is_idle() && !self.input.is_forwarding() {
             self.act_while_idle();
         }
-        let can_answer =
-            (matches!(self.phase, Phase::Relaying) && !self.is_paused()) || self.relay.is_local();
+        let can_answer = matches!(self.phase, Phase::Relaying) || self.relay.is_local();
         match self.input.peek() {
             Ok(Some(message)) if message.tag() == b'X' => {
                 if !self.relay.awaits_response() {

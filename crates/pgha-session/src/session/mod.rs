@@ -20,7 +20,7 @@ use crate::relay::Relay;
 use crate::sql::Effects;
 use crate::state::Parameters;
 use crate::wire::{Output, Reader, Writer};
-use replay::{Destination, Replay};
+use replay::Replay;
 
 /// The proxy's options that affect a session.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,8 +50,6 @@ pub enum Need {
     Functions,
     /// The cluster's history: [`Session::judge`].
     History,
-    /// Its turn at [`Session::replay_position`]: [`Session::take_turn`].
-    Turn,
     /// The remaining bytes are to be sent, and both connections closed.
     Close,
 }
@@ -108,7 +106,6 @@ enum Question {
         is_xid_exact: bool,
     },
     Restore,
-    Conflicts,
 }
 
 /// The current server connection.
@@ -126,7 +123,8 @@ struct Connection {
     /// It has the session's state, and serves the client.
     is_attached: bool,
     has_answered: bool,
-    destination: Destination,
+    /// Whether the primary changes that led to this server allow a replay.
+    allows_replay: bool,
     leave: Option<Leave>,
     /// See [`Session::set_grace`].
     has_grace: bool,
@@ -170,8 +168,6 @@ pub struct Session {
     /// The client has canceled requests that the proxy cannot fail, and still waits for them.
     has_canceled_requests: bool,
     is_shutting_down: bool,
-    /// See [`Session::set_yielding`].
-    is_yielding: bool,
     events: VecDeque<Event>,
 }
 
@@ -202,7 +198,6 @@ impl Session {
             is_client_gone: false,
             has_canceled_requests: false,
             is_shutting_down: false,
-            is_yielding: false,
             events: VecDeque::new(),
         };
         if startup.get(4..6) != Some(&[0, 3]) {
@@ -222,7 +217,6 @@ impl Session {
             Phase::AwaitingHistory => Need::History,
             Phase::Terminated(_) => Need::ShutdownCheck,
             Phase::Closed => Need::Close,
-            Phase::Relaying if self.awaits_turn() => Need::Turn,
             Phase::LoggingIn(_) | Phase::Asking(..) | Phase::Relaying | Phase::Passing => {
                 Need::Nothing
             }
@@ -286,17 +280,6 @@ impl Session {
         self.connection.has_grace = has_grace;
     }
 
-    /// While this is set, no unanswered or new request starts, so that replays get their locks first.
-    pub fn set_yielding(&mut self, is_yielding: bool) {
-        if std::mem::replace(&mut self.is_yielding, is_yielding) && !is_yielding {
-            self.advance();
-        }
-    }
-
-    fn is_paused(&self) -> bool {
-        self.is_yielding && !self.relay.is_busy()
-    }
-
     /// Terminates the session at its next idle point.
     pub fn shut_down(&mut self) {
         self.is_shutting_down = true;
@@ -314,9 +297,8 @@ impl Session {
             self.input.is_empty() || (!self.relay.is_sent() && self.input.has_one_request());
         // Only an error on the server could abort a transaction that is still open there.
         let is_held = self.relay.is_idle() || !(self.is_attached() || self.relay.is_busy());
-        let is_stuck = self.is_paused() && !is_held && !self.input.is_empty();
         let is_passing = matches!(self.phase, Phase::Passing);
-        self.has_canceled_requests |= (!is_alone || is_stuck) && !is_passing;
+        self.has_canceled_requests |= !is_alone && !is_passing;
         if self.is_attached() && (self.relay.forward_cancel() || is_passing) {
             return Some(&self.connection.cancel_key);
         }

@@ -89,7 +89,6 @@ impl Session {
                 _ => self.end(EndReason::CommitUnknown),
             },
             Question::Restore => self.finish_restore(responses),
-            Question::Conflicts => self.finish_conflict_check(first),
         }
     }
 
@@ -107,7 +106,7 @@ impl Session {
     }
 
     /// `has_been_idle` since the functions were read, so that its advisory locks are the same.
-    fn use_functions(&mut self, functions: &Arc<Functions>, has_been_idle: bool) {
+    fn use_functions(&mut self, functions: &Functions, has_been_idle: bool) {
         let unknowable = match (self.options.trusts_functions, self.is_attached()) {
             (true, _) => Effects::empty(),
             (false, true) => Effects::UNTRACKED,
@@ -119,7 +118,6 @@ impl Session {
             let (parts, batch) = self.relay.state.read(Some(functions), holders);
             self.ask(Question::State(parts, true), batch);
         } else {
-            self.connection.destination.functions = Some(Arc::clone(functions));
             self.phase = Phase::AwaitingHistory;
         }
     }
@@ -151,8 +149,7 @@ impl Session {
                 xids,
                 allows_replay,
             } => {
-                let destination = &mut self.connection.destination;
-                (destination.allows_replay, destination.new_from) = (allows_replay, xids.new_from);
+                self.connection.allows_replay = allows_replay;
                 self.resolve_commit(may_have_lost, xids);
             }
         }

@@ -53,6 +53,8 @@ pub(crate) struct Changes {
     pub(crate) names: BTreeSet<Vec<u8>>,
     /// The parameters that hold the name of a setting, each with whether the change is local.
     pub(crate) name_parameters: BTreeSet<(usize, bool)>,
+    /// It may change a date format. The server does not report a change that ends with its request.
+    pub(crate) sets_date_format: bool,
     pub(crate) modes: Modes,
     pub(crate) work: Work,
     /// The functions that it may call.
@@ -64,6 +66,7 @@ pub(crate) struct Changes {
 impl Changes {
     pub(crate) fn merge(&mut self, other: &Self) {
         self.effects |= other.effects;
+        self.sets_date_format |= other.sets_date_format;
         self.work |= other.work;
         self.calls.merge(&other.calls);
         self.tables.merge(&other.tables);
@@ -87,6 +90,7 @@ impl Changes {
 
     /// Records the change of a setting whose name is not known.
     pub(crate) fn add_computed_setting(&mut self, is_local: bool) {
+        self.sets_date_format = true;
         self.effects |= if is_local {
             Effects::ASYNC_COMMIT
         } else {
@@ -103,7 +107,7 @@ impl Changes {
             b"transaction_isolation" | b"transaction_read_only" | b"transaction_deferrable" => {
                 self.modes.is_unknown = true;
             }
-            _ => {}
+            name => self.sets_date_format |= is_date_format(name),
         }
         if !is_local {
             self.effects |= Effects::NAMED_SETTINGS;
@@ -118,4 +122,11 @@ impl Changes {
 /// Custom settings are missing from `pg_settings`, and can only be read by name.
 pub(crate) fn is_custom_setting(name: &[u8]) -> bool {
     name.contains(&b'.')
+}
+
+/// Whether the setting affects how PostgreSQL reads a date, time or interval.
+pub(crate) fn is_date_format(name: &[u8]) -> bool {
+    ["DateStyle", "IntervalStyle", "TimeZone"]
+        .iter()
+        .any(|format| name.eq_ignore_ascii_case(format.as_bytes()))
 }

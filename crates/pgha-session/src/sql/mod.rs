@@ -11,7 +11,7 @@ mod scanner;
 mod tests;
 mod work;
 
-pub(crate) use effects::{Changes, Effects, is_custom_setting};
+pub(crate) use effects::{Changes, Effects, is_custom_setting, is_date_format};
 pub(crate) use lexer::Dialect;
 pub(crate) use modes::Modes;
 pub(crate) use objects::{Object, Objects, Use};
@@ -61,6 +61,8 @@ pub(crate) struct Summary {
     pub(crate) deallocates: Option<Vec<u8>>,
     /// The text has a placeholder such as `$1`.
     pub(crate) has_parameters: bool,
+    /// The text has a string constant with a digit, which may be a date, time or interval.
+    pub(crate) may_have_dates: bool,
     pub(crate) changes: Changes,
 }
 
@@ -113,6 +115,7 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect) -> Summary {
     }
     let mut summary = Summary {
         has_parameters: scanner.has_parameters,
+        may_have_dates: scanner.may_have_dates,
         changes: scanner.finish(),
         ..summary.unwrap_or_default()
     };

@@ -25,6 +25,7 @@ fn lowercase<'a>(word: &[u8], buffer: &'a mut [u8; IDENTIFIER_BYTES_MAX]) -> &'a
 pub(super) struct Scanner<'a> {
     changes: Changes,
     pub(super) has_parameters: bool,
+    pub(super) may_have_dates: bool,
     dialect: Dialect,
     /// In PL/pgSQL, `INTO` names a variable, and `EXECUTE` runs a string.
     is_plpgsql: bool,
@@ -36,6 +37,7 @@ impl<'a> Scanner<'a> {
         Self {
             changes: Changes::default(),
             has_parameters: false,
+            may_have_dates: false,
             dialect,
             is_plpgsql: false,
             on_use,
@@ -168,6 +170,9 @@ impl<'a> Scanner<'a> {
                     self.changes.work |= Work::EXTERNAL;
                 }
                 Token::Parameter(_) => self.has_parameters = true,
+                Token::String(text) | Token::Dollar(text) => {
+                    self.may_have_dates |= text.iter().any(u8::is_ascii_digit);
+                }
                 _ => {}
             }
             previous = token;

@@ -28,8 +28,6 @@ bitflags::bitflags! {
         const UNLOGGED = 1 << 9;
         /// Uses tables whose names are computed.
         const ANY_TABLE = 1 << 10;
-        /// Changes or locks existing rows, so that other writers of those rows wait.
-        const ROW_LOCKS = 1 << 11;
     }
 }
 
@@ -52,7 +50,7 @@ const HARMLESS: &[&[u8]] = &[
 
 /// By the beginning of a built-in function's name.
 #[rustfmt::skip]
-const FUNCTIONS: [(Work, &[&str]); 7] = [
+const FUNCTIONS: [(Work, &[&str]); 6] = [
     (Work::LOCK, &["pg_advisory_", "pg_try_advisory_"]),
     (Work::REMOTE, &["dblink"]),
     (Work::EXTERNAL, &[
@@ -61,14 +59,12 @@ const FUNCTIONS: [(Work, &[&str]); 7] = [
         "pg_replication_", "pg_rotate_logfile", "pg_stat_reset", "pg_stat_statements_reset",
         "pg_switch_wal", "pg_terminate_backend", "pg_wal_replay_", "setval",
     ]),
-    (Work::OVERWRITE, &["lo_", "lowrite"]),
-    (Work::WRITE, &["nextval"]),
+    (Work::WRITE, &["lo_", "lowrite", "nextval"]),
     (Work::NOTIFY, &["pg_notify"]),
     (Work::ANY_TABLE, &["database_to_xml", "schema_to_xml", "table_to_xml", "ts_rewrite"]),
 ];
 
 impl Work {
-    pub(crate) const OVERWRITE: Self = Self::WRITE.union(Self::ROW_LOCKS);
     pub(crate) const NOTIFY: Self = Self::WRITE.union(Self::AT_COMMIT);
 
     pub(crate) fn only_reads(self) -> bool {
@@ -107,8 +103,7 @@ impl Work {
             b"truncate" => Self::LOCK | Self::WRITE,
             b"notify" => Self::NOTIFY,
             b"create" | b"alter" | b"drop" | b"import" | b"refresh" => Self::UNKNOWN,
-            b"copy" | b"listen" | b"explain" => Self::WRITE,
-            b"grant" | b"revoke" | b"comment" => Self::OVERWRITE,
+            b"copy" | b"listen" | b"explain" | b"grant" | b"revoke" | b"comment" => Self::WRITE,
             _ => Self::empty(),
         }
     }
@@ -116,11 +111,10 @@ impl Work {
     pub(super) fn of_word(word: &[u8], previous: Token<'_>, is_plpgsql: bool) -> Self {
         match word {
             b"from" | b"table" => Self::TABLES,
-            b"insert" => Self::WRITE,
-            b"update" | b"delete" | b"merge" => Self::OVERWRITE,
+            b"insert" | b"update" | b"delete" | b"merge" => Self::WRITE,
             b"hold" if previous.is_any(&["with"]) => Self::AT_COMMIT,
             b"into" if !is_plpgsql => Self::WRITE,
-            b"share" if previous.is_any(&["for", "key"]) => Self::OVERWRITE,
+            b"share" if previous.is_any(&["for", "key"]) => Self::WRITE,
             _ => Self::empty(),
         }
     }

@@ -14,7 +14,7 @@ pub(crate) use settings::Parameters;
 use crate::batch::{Batch, Response};
 use crate::functions::Functions;
 use crate::reason::EndReason;
-use crate::sql::{Changes, Effects, Kind, Objects, Summary, Work, analyze};
+use crate::sql::{Changes, Effects, Kind, Objects, Summary, Work, analyze, is_date_format};
 use crate::wire::{Message, OWN_NAME, Writer};
 use settings::Settings;
 
@@ -100,6 +100,7 @@ impl State {
     pub(crate) fn note(&mut self, changes: &Changes) {
         self.has_run = true;
         self.work |= changes.work;
+        self.prepared.are_formats_unsettled |= changes.sets_date_format;
         self.objects.merge(&changes.calls);
         self.objects.merge(&changes.tables);
         let mut effects = self.resolve(changes.effects);
@@ -137,7 +138,7 @@ impl State {
             match name {
                 b"client_encoding" => self.prepared.invalidate(|it| !it.is_ascii()),
                 b"standard_conforming_strings" => self.prepared.invalidate(|it| *it == b'\\'),
-                _ => {}
+                _ => self.prepared.are_formats_unsettled |= is_date_format(name),
             }
         }
     }
@@ -169,12 +170,6 @@ impl State {
         state
     }
 
-    /// Whether the open transaction may have changed or locked existing rows.
-    pub(crate) fn may_lock_rows(&self, functions: &Functions) -> bool {
-        let (work, _) = functions.reach.total(self.work, &self.objects);
-        work.contains(Work::ROW_LOCKS)
-    }
-
     /// See [`Summary::is_plain_read`].
     pub(crate) const fn has_only_plain_reads(&self) -> bool {
         self.uncommitted.is_empty() && Work::TABLES.contains(self.work)
@@ -182,8 +177,13 @@ impl State {
 
     /// Like [`Self::end_transaction`], once the server has reported all of its settings.
     pub(crate) fn become_idle(&mut self) {
+        if self.settings.has_changed_date_format() {
+            self.prepared.invalidate_dates();
+        }
         self.uncommitted |= self.settings.end_transaction();
         self.end_transaction();
+        // The statements of an SQL `PREPARE` have yet to be read.
+        self.prepared.are_formats_unsettled &= self.stale.contains(Effects::PREPARED);
     }
 
     fn mark_stale(&mut self, effects: Effects) {
@@ -331,6 +331,7 @@ impl State {
         if parts.contains(Effects::PREPARED) {
             self.prepared
                 .reconcile(&rows(b"prepared"), self.settings.dialect);
+            self.prepared.are_formats_unsettled = false;
         }
         let held = rows(b"held");
         for (kind, reason, _) in IMMOVABLE.iter().filter(|it| parts.contains(it.0)) {

@@ -58,6 +58,7 @@ impl Statement {
                 &[],
                 Summary {
                     kind: Kind::Atomic,
+                    may_have_dates: summary.may_have_dates,
                     changes: summary.changes,
                     ..Summary::default()
                 },
@@ -67,6 +68,11 @@ impl Statement {
 
     const fn size(&self) -> usize {
         self.text.len() + OVERHEAD_BYTES
+    }
+
+    /// Whether its meaning may depend on the date formats at the time when it was prepared.
+    fn may_have_dates(&self) -> bool {
+        self.summary.may_have_dates && self.summary.kind != Kind::Harmless
     }
 
     pub(crate) fn is_missing(&self) -> bool {
@@ -101,6 +107,8 @@ pub(crate) struct PreparedStatements {
     by_name: Arc<BTreeMap<Vec<u8>, Arc<Statement>>>,
     bytes: usize,
     has_overflowed: bool,
+    /// The transaction has changed a date format, so the one that applies may not last.
+    pub(super) are_formats_unsettled: bool,
 }
 
 impl PreparedStatements {
@@ -113,6 +121,9 @@ impl PreparedStatements {
 
     pub(crate) fn insert(&mut self, statement: Arc<Statement>) {
         self.remove(&statement.name);
+        if !self.can_repeat(&statement) {
+            statement.is_unrepeatable.store(true, Ordering::Relaxed);
+        }
         if statement.name.is_empty() {
             self.unnamed = Some(statement);
         } else if self.bytes + statement.size() > BYTES_MAX {
@@ -153,9 +164,23 @@ impl PreparedStatements {
         self.named().any(|it| it.is_missing())
     }
 
+    /// The unnamed statement is rarely used again, so it ends the session only then.
     pub(super) fn can_restore(&self) -> bool {
-        let mut all = self.all();
-        !self.has_overflowed && !all.any(|it| it.is_unrepeatable.load(Ordering::Relaxed))
+        let mut named = self.named();
+        !self.has_overflowed && !named.any(|it| it.is_unrepeatable.load(Ordering::Relaxed))
+    }
+
+    /// Whether preparing the statement now would give it the meaning that the client expects.
+    pub(crate) fn can_repeat(&self, statement: &Statement) -> bool {
+        let may_differ = self.are_formats_unsettled && statement.may_have_dates();
+        !may_differ && !statement.is_unrepeatable.load(Ordering::Relaxed)
+    }
+
+    /// Marks the statements whose constants PostgreSQL has read with an earlier date format.
+    pub(super) fn invalidate_dates(&self) {
+        for statement in self.all().filter(|it| it.may_have_dates()) {
+            statement.is_unrepeatable.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Marks the statements with bytes whose meaning a setting has just changed.

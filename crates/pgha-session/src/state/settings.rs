@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::batch::Batch;
-use crate::sql::{Dialect, Effects, is_custom_setting};
+use crate::sql::{Dialect, Effects, is_custom_setting, is_date_format};
 use crate::wire::Writer;
 
 /// The values of ParameterStatus messages, by name.
@@ -96,6 +96,13 @@ impl Settings {
         };
         self.replaced.entry(name.to_vec()).or_insert(before);
         true
+    }
+
+    /// Whether the open transaction has left a date format with another value.
+    pub(super) fn has_changed_date_format(&self) -> bool {
+        let mut replaced = self.replaced.iter();
+        replaced
+            .any(|(name, before)| is_date_format(name) && self.reported.get(name) != Some(before))
     }
 
     /// Returns what has to be read because reported values have changed for good.

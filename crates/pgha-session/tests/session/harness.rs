@@ -121,7 +121,6 @@ impl Rig {
                 self.cluster.promote(Retained::All, None);
                 session.resolve_termination(true);
             }
-            Need::Turn => session.take_turn(),
             Need::Functions => session.provide_functions(None),
             Need::History => {
                 session.judge(&self.cluster.history);
@@ -163,8 +162,7 @@ impl Rig {
                 Some(Leave::IfPossible),
                 Some(Leave::Required),
             ])),
-            225..228 => session.set_yielding(input.pick(&[false, true])),
-            228..232 => _ = session.cancel(),
+            225..232 => _ = session.cancel(),
             232..240 => self.backend.rows.extend(input.row()),
             240..250 if session.wants_server_bytes() => {
                 session.receive_from_server(&input.server_bytes(), Mono::ZERO);

@@ -17,8 +17,8 @@ pub(super) struct SessionArgs {
     /// the Unix socket without TLS, and the proxy logs in with their passwords.
     #[arg(long, env = "PGHA_KEEP_SESSIONS", value_parser = BoolishValueParser::new())]
     pub(super) keep_sessions: bool,
-    /// Run a transaction again if it was lost with its server, and continue if the application has
-    /// seen the same results.
+    /// Run lost requests again if they had no answer, and lost transactions if they have only read
+    /// and get the same results.
     #[arg(long, env = "PGHA_REPLAY", value_parser = BoolishValueParser::new(), requires = "keep_sessions")]
     replay: bool,
     /// TLS mode for the connections to PostgreSQL, as in libpq. The default is prefer, or

@@ -108,7 +108,6 @@ impl Agent {
         };
         let state = self.state.borrow().clone();
         let (events, newest) = (self.events.0.clone(), self.state.clone());
-        let node = Arc::clone(&self.context.node);
         let is_current_epoch = move || {
             newest
                 .borrow()
@@ -119,7 +118,6 @@ impl Agent {
         tokio::spawn(async move {
             if !is_first {
                 tokio::time::sleep(CLIENTS_FIRST_DELAY).await;
-                node.session_proxies.until_replayed().await;
             }
             let mut expected: Option<String> = None;
             let mut pause = ROLE_RETRY_DELAY;

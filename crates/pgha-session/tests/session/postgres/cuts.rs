@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use pgha_session::ReplayOutcome;
+
 use super::driver::{Database, Fault, Plan};
 
 /// The session always continues, and learns the outcome of its commit.
@@ -172,7 +174,7 @@ fn a_restore_can_be_cut_at_any_message() {
 }
 
 #[test]
-fn with_replay_a_cut_at_any_message_changes_no_response() {
+fn with_replay_a_cut_changes_no_response_unless_a_write_may_have_been_answered() {
     let mut database = Database::start();
     let is_replayable =
         |script: &str| !script.contains("CHAIN") && !script.contains("commit insert");
@@ -184,6 +186,7 @@ fn with_replay_a_cut_at_any_message_changes_no_response() {
         .chain(["BEGIN . LOCAL . INSERT . FAIL . ROLLBACK"])
     {
         let expected = database.run_directly(script);
+        let mut was_replayed = false;
         for step in 0.. {
             let plan = Plan {
                 faults: vec![(step, Fault::LostCommit)],
@@ -191,10 +194,14 @@ fn with_replay_a_cut_at_any_message_changes_no_response() {
                 ..Plan::default()
             };
             let report = database.run(script, plan);
-            assert_eq!(report.responses, expected, "{script}: step {step}");
+            if report.replays != [ReplayOutcome::PossibleConflict] {
+                assert_eq!(report.responses, expected, "{script}: step {step}");
+            }
+            was_replayed |= report.replays == [ReplayOutcome::Succeeded];
             if report.has_unused_faults {
                 break;
             }
         }
+        assert!(was_replayed, "{script}");
     }
 }

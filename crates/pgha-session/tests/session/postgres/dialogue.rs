@@ -124,7 +124,6 @@ impl<'a> Dialogue<'a> {
                 let shared = self.functions.as_ref().filter(|_| self.shares_functions);
                 session.provide_functions(shared.map(|(at, functions)| (*at, functions)));
             }
-            (Need::Turn, _) => session.take_turn(),
             (Need::History, _) => session.judge(&self.cluster.history),
             (Need::Nothing, Some(connection)) if !session.for_server().is_empty() => {
                 connection.send(session.for_server());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pgha_core::Mono;
 use pgha_core::continuity::Retained;
-use pgha_session::{Event, Functions, Leave, Need, Options, Session};
+use pgha_session::{Event, Functions, Leave, Need, Options, ReplayOutcome, Session};
 
 use super::client::Client;
 use super::script::SCHEMA;
@@ -43,6 +43,7 @@ pub(super) struct Plan {
 pub(super) struct Report {
     /// The reasons why the session was kept or terminated.
     pub(super) outcomes: Vec<&'static str>,
+    pub(super) replays: Vec<ReplayOutcome>,
     pub(super) responses: Vec<String>,
     pub(super) has_unused_faults: bool,
 }
@@ -98,6 +99,7 @@ impl Database {
             is_identified: false,
             is_started: false,
             outcomes: Vec::new(),
+            replays: Vec::new(),
         };
         while run.step() {}
         run.connection.take().map(Connection::close);
@@ -107,6 +109,7 @@ impl Database {
             .check_rows(run.database.admin.query("SELECT id FROM ledger"));
         Report {
             outcomes: run.outcomes.clone(),
+            replays: run.replays.clone(),
             responses: run.client.responses.clone(),
             has_unused_faults: !run.plan.faults.is_empty(),
         }
@@ -125,6 +128,7 @@ struct Run<'a> {
     is_identified: bool,
     is_started: bool,
     outcomes: Vec<&'static str>,
+    replays: Vec<ReplayOutcome>,
     /// Printed if a check fails.
     trace: Vec<String>,
 }
@@ -140,7 +144,6 @@ impl Run<'_> {
             Need::Functions => self
                 .session
                 .provide_functions(self.database.functions.as_ref().map(|it| (Mono::ZERO, it))),
-            Need::Turn => self.session.take_turn(),
             Need::History => {
                 self.session.judge(&self.cluster.history);
                 assert_ne!(self.session.need(), Need::History);
@@ -167,7 +170,10 @@ impl Run<'_> {
                 Event::Started(_) => self.is_started = true,
                 Event::ReadFunctions(_) if self.session.is_attached() => {}
                 Event::ReadFunctions(functions) => self.database.functions = Some(functions),
-                Event::Replay(outcome, _) => self.trace.push(format!("replay: {outcome:?}")),
+                Event::Replay(outcome, _) => {
+                    self.trace.push(format!("replay: {outcome:?}"));
+                    self.replays.push(outcome);
+                }
                 Event::Kept(reason) => self.outcomes.push(reason.code()),
                 Event::Ended(reason, _) => self.outcomes.push(reason.code()),
             }

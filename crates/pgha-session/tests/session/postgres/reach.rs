@@ -85,7 +85,8 @@ fn only_a_reachable_object_prevents_a_replay() {
         ("INSERT INTO ruled VALUES (1)", "lock", claim),
     ] {
         assert!(client.run(&["BEGIN", sql]).ends_with("Z(T)"), "{sql}");
-        client.fail_over();
+        client.run(&["ROLLBACK", "BEGIN"]);
+        client.interrupt(&simple(sql), 0);
         assert_eq!(std::mem::take(&mut client.events)[0], expected, "{sql}");
         let named = client.blocker.take().unwrap_or_default();
         assert!(named.contains(blocker), "{sql}: {named}");

@@ -7,6 +7,8 @@ use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
 use crate::wire::{message, shutdown_error};
 
+const CONFLICT: &str = "possible_conflict";
+
 pub(super) fn connect(server: &Server) -> Dialogue<'_> {
     Dialogue::new(
         server,
@@ -26,13 +28,12 @@ fn a_transfer_commits_only_with_the_balance_that_its_client_has_read() {
     admin.query("CREATE TABLE accounts AS SELECT id, 0 balance FROM generate_series(1, 2) id");
     let mut outcomes = Vec::new();
     let read = "SELECT balance FROM accounts WHERE id = 1";
-    for (begin, read, protocol) in [
+    for (begin, protocol) in [
         (
             "BEGIN ISOLATION LEVEL SERIALIZABLE",
-            read,
             simple as fn(&str) -> _,
         ),
-        ("BEGIN", &format!("{read} FOR UPDATE"), extended),
+        ("BEGIN", extended),
     ] {
         // The new balance has as many digits, fewer, or more.
         for deposit in [0, 5, -45, 500] {
@@ -54,12 +55,12 @@ fn a_transfer_commits_only_with_the_balance_that_its_client_has_read() {
                     [50 + deposit - moved, 50 + moved].map(|it| it as u64),
                     "{begin}, step {steps}"
                 );
-                assert!(moved == 1 || deposit != 0);
+                assert!(moved == 1 || deposit != 0 || client.events[0] == CONFLICT);
                 outcomes.extend(&client.events);
             }
         }
     }
-    for outcome in ["succeeded", "different_result", "committed"] {
+    for outcome in ["succeeded", "different_result", CONFLICT, "committed"] {
         assert!(outcomes.contains(&outcome), "{outcome}");
     }
 }
@@ -68,11 +69,17 @@ fn a_transfer_commits_only_with_the_balance_that_its_client_has_read() {
 fn a_commit_waits_for_results_that_the_replay_does_not_produce() {
     let server = Server::start();
     let mut admin = server.log_in();
-    admin.query("CREATE TABLE t AS SELECT generate_series(1, 100) a");
+    let [b, c] = ["b", "c"].map(|it| it.repeat(60));
+    admin.query(&format!("CREATE TABLE t (a int, {b} int, {c} int)"));
     let mut client = connect(&server);
-    client.run(&["BEGIN", "TABLE t", "INSERT INTO t VALUES (0)", "SELECT 1"]);
-    client.cut_during(&simple("COMMIT"), 0);
-    admin.query("DELETE FROM t");
+    let insert = extended("INSERT INTO t VALUES (1) RETURNING *");
+    client.session.receive_from_client(&insert);
+    while !client.session.for_server().ends_with(&message(b'S', "")) {
+        client.step();
+    }
+    client.cut();
+    // The whole response is now shorter than the description that the client has received.
+    admin.query(&format!("ALTER TABLE t DROP {b}, DROP {c}"));
     assert_eq!(client.finish(), "E(40001) Z(I)");
     assert_eq!(admin.query("TABLE t"), [0_u64; 0]);
 }
@@ -85,14 +92,15 @@ fn a_replay_is_attempted_once_and_can_be_cut_at_any_message() {
     let mut most_replays = 0;
     for steps in 1.. {
         let mut client = connect(&server);
-        client.run(&["BEGIN", "INSERT INTO t VALUES (1)", "SELECT 1"]);
-        client.cut_during(&simple("COMMIT"), 0);
+        client.run(&["BEGIN", "SELECT 1"]);
+        client.cut_during(&simple("INSERT INTO t VALUES (1)"), 0);
         let Some(answer) = client.interrupt(&[], steps) else {
             break;
         };
+        let commit = client.run(&["COMMIT"]);
         match admin.query("DELETE FROM t RETURNING a")[..] {
-            [] => assert_eq!(answer, "E(40001) Z(I)"),
-            ref rows => assert_eq!((rows, &*answer), (&[1][..], "C(COMMIT) Z(I)")),
+            [] => assert!(answer.ends_with("E(40001) Z(E)"), "{answer}"),
+            ref rows => assert_eq!((rows, &*commit), (&[1][..], "C(COMMIT) Z(I)")),
         }
         let replays = client.events.iter().filter(|it| **it == "succeeded");
         most_replays = replays.count().max(most_replays);
@@ -133,12 +141,8 @@ fn transactions_with_other_effects_are_not_replayed() {
         ("COMMIT AND CHAIN", "not_recorded"),
         (&format!("SELECT 1{}", " ".repeat(1 << 20)), "too_large"),
         ("SELECT now()", "different_result"),
-        (
-            "INSERT INTO t DEFAULT VALUES RETURNING a",
-            "different_result",
-        ),
         ("SELECT repeat('x', 3000000)", "succeeded"),
-        (insert, "succeeded"),
+        (insert, CONFLICT),
     ] {
         check(&mut client, sql, expected);
     }
@@ -217,12 +221,6 @@ fn a_canceled_request_never_starts_later() {
         client.session.cancel();
         assert_eq!(client.fail_over(), expected);
     }
-    let mut client = connect(&server);
-    client.run(&["BEGIN"]);
-    client.session.set_yielding(true);
-    client.session.receive_from_client(&statement);
-    client.session.cancel();
-    assert_eq!(client.finish(), "E(57014)");
     assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
 }
 
@@ -247,67 +245,80 @@ fn a_statement_that_a_planned_stop_interrupts_does_not_run_again() {
     }
 }
 
-/// On one server, the other write would have waited, and would be the last.
+const WRITES: &str = "
+    CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 0);
+    CREATE TABLE log (a int);
+    CREATE FUNCTION reset() RETURNS void LANGUAGE sql AS 'UPDATE t SET a = 0 WHERE a <> 0';
+    CREATE FUNCTION touch(t) RETURNS void LANGUAGE sql AS 'UPDATE t SET a = a';
+    CREATE VIEW locked AS SELECT id FROM t FOR UPDATE";
+
 #[test]
-fn no_replay_gets_past_a_write_that_would_have_waited_for_it() {
+fn a_transaction_is_replayed_only_if_its_answered_statements_had_no_id() {
     let server = Server::start();
-    let mut admin = server.log_in();
-    admin.query(
-        "CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 0);
-         CREATE FUNCTION reset() RETURNS void LANGUAGE sql AS 'UPDATE t SET a = 1';
-         CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM reset(); RETURN NULL; END';
-         CREATE TABLE log (a int); CREATE TABLE audited (a int);
-         CREATE TRIGGER touch AFTER INSERT ON audited EXECUTE FUNCTION touch()",
-    );
-    let (update, conflict) = ("UPDATE t SET a = 1", "possible_conflict");
-    for (answered, unanswered, expected) in [
-        (update, "SELECT 1", conflict),
-        ("SELECT id FROM t FOR UPDATE", update, conflict),
-        (
-            "INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET a = 1",
-            "SELECT 1",
-            conflict,
-        ),
-        ("SELECT reset()", "SELECT 1", conflict),
-        ("INSERT INTO audited VALUES (1)", "SELECT 1", conflict),
-        ("INSERT INTO log VALUES (1)", update, "succeeded"),
-        ("UPDATE t SET a = 1 WHERE id = 2", update, "succeeded"),
+    server.log_in().query(WRITES);
+    let update = "UPDATE t SET a = 0";
+    for (answered, expected) in [
+        (update, CONFLICT),
+        ("INSERT INTO log VALUES (1)", CONFLICT),
+        ("SELECT id FROM t FOR KEY SHARE", CONFLICT),
+        ("TABLE locked", CONFLICT),
+        ("SELECT t.touch FROM t", CONFLICT),
+        ("SELECT 1; SAVEPOINT s; TABLE locked; RELEASE s", CONFLICT),
+        ("SET LOCAL work_mem = 99", "succeeded"),
+        ("SAVEPOINT s; TABLE t; RELEASE s", "succeeded"),
+        ("SELECT id FROM t WHERE id = 2 FOR UPDATE", "succeeded"),
+        ("SELECT reset()", "succeeded"),
     ] {
-        for (other, expected) in [
-            ("UPDATE t SET a = 2", expected),
-            ("BEGIN; UPDATE t SET a = 2; ROLLBACK", "succeeded"),
-        ] {
-            let mut client = connect(&server);
-            client.run(&["BEGIN", answered]);
-            client.cut_during(&extended(unanswered), 0);
-            admin.query(other);
-            client.finish();
-            assert_eq!(client.events[0], expected, "{answered}; {other}");
-        }
+        let mut client = connect(&server);
+        client.run(&["BEGIN", answered]);
+        let answer = client.interrupt(&extended(update), 1).unwrap();
+        assert_eq!(client.events[0], expected, "{answered}");
+        assert_eq!(answer == "E(40001) Z(E)", expected == CONFLICT, "{answer}");
     }
 }
 
 #[test]
-fn only_the_answered_statements_run_while_other_sessions_replay() {
+fn a_result_prevents_a_replay_until_the_server_has_denied_an_id() {
+    let server = Server::start();
+    let mut outcomes = Vec::new();
+    for steps in 0.. {
+        let mut client = connect(&server);
+        client.run(&["BEGIN"]);
+        let is_complete = client.interrupt(&simple("SELECT 1"), steps).is_none();
+        if is_complete {
+            client.fail_over();
+        }
+        outcomes.push(client.events[0]);
+        if is_complete {
+            break;
+        }
+    }
+    outcomes.dedup();
+    assert_eq!(outcomes, ["succeeded", CONFLICT, "succeeded"]);
+}
+
+/// On one server, the function would have run before the other write.
+#[test]
+fn an_answered_statement_that_only_read_does_not_write_in_its_replay() {
     let server = Server::start();
     let mut admin = server.log_in();
-    admin.query("CREATE TABLE t AS SELECT 0 a; CREATE SEQUENCE starts");
+    admin.query(WRITES);
     let mut client = connect(&server);
-    client.run(&["BEGIN", "UPDATE t SET a = 1"]);
-    assert_eq!(client.session.replay_position(), None);
-    client.cut_during(&simple("SELECT nextval('starts')"), 0);
-    client.session.set_yielding(true);
-    assert!(client.session.replay_position().is_some());
-    while client.session.replay_position().is_some() {
-        client.step();
-    }
-    assert!(client.session.for_server().is_empty());
-    assert!(
-        admin
-            .query("SELECT a FROM t FOR UPDATE SKIP LOCKED")
-            .is_empty()
-    );
-    assert_eq!(admin.query("SELECT nextval('starts')"), [1]);
-    client.session.set_yielding(false);
-    assert_eq!(client.finish(), "D(2) C(SELECT 1) Z(T)");
+    client.run(&["BEGIN", "SELECT reset()"]);
+    client.cut();
+    admin.query("UPDATE t SET a = 2");
+    assert_eq!(client.run(&["COMMIT"]), "E(40001) Z(I)");
+    assert_eq!(client.events[0], CONFLICT);
+    assert_eq!(admin.query("SELECT a FROM t"), [2]);
+}
+
+#[test]
+fn asking_for_the_id_takes_no_snapshot_before_the_first_query() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query(WRITES);
+    let mut client = connect(&server);
+    client.run(&["BEGIN ISOLATION LEVEL REPEATABLE READ", "SAVEPOINT s"]);
+    admin.query("UPDATE t SET a = 2");
+    assert_eq!(client.run(&["SELECT a FROM t"]), "D(2) C(SELECT 1) Z(T)");
 }

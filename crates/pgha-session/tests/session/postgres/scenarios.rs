@@ -4,7 +4,7 @@ use pgha_session::{Leave, Options};
 
 use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
-use crate::wire::message;
+use crate::wire::{self, message};
 
 #[test]
 fn a_ping_fails_in_a_lost_transaction() {
@@ -80,7 +80,7 @@ fn no_result_of_a_lost_autocommit_reaches_the_client() {
     admin.query("CREATE TABLE t (id int)");
     let flushed = |sql: &str| {
         [
-            &crate::wire::extended(sql.as_bytes())[..],
+            &wire::extended(sql.as_bytes())[..],
             &b"HS".map(|it| message(it, "")),
         ]
         .concat()
@@ -267,4 +267,69 @@ fn a_query_that_would_be_skipped_after_a_failover_ends_the_session() {
     let bind = [message(b'B', [0; 8]), message(b'H', "")].concat();
     client.request(&[bind, simple("ROLLBACK")].concat());
     assert_eq!(client.events, ["rolled_back", "missing_sync"]);
+}
+
+#[test]
+fn a_prepared_statement_keeps_the_meaning_of_its_dates_or_ends_the_session() {
+    let server = Server::start();
+    let date = "SELECT extract(epoch FROM timestamptz '01/02/2027')";
+    let parse = |sql| message(b'P', format!("p\0{sql}\0\0\0"));
+    let sync = || message(b'S', "");
+    let (parsed, prepared) = (
+        [parse(date), sync()].concat(),
+        simple(&format!("PREPARE p AS {date}")),
+    );
+    let (zone, local) = (
+        "SET TimeZone = 'Asia/Tokyo'",
+        "SET LOCAL TimeZone = 'Asia/Tokyo'",
+    );
+    let unreported = wire::extended(b"SELECT set_config('DateStyle', 'ISO, DMY', true)").concat();
+    let ended = "prepared_statement";
+    for (requests, expected) in [
+        (vec![parsed.clone(), simple(zone)], ended),
+        (vec![prepared.clone(), simple("SET DateStyle = DMY")], ended),
+        (
+            vec![simple(zone), parsed.clone(), simple("RESET ALL")],
+            ended,
+        ),
+        (vec![simple("BEGIN"), simple(local), parsed.clone()], ended),
+        (
+            vec![
+                simple("BEGIN"),
+                simple(local),
+                prepared.clone(),
+                simple("COMMIT"),
+            ],
+            ended,
+        ),
+        (vec![unreported, parsed.clone()], ended),
+        (vec![simple(zone), prepared], "idle"),
+        (
+            vec![parsed, simple("BEGIN"), simple(local), simple("COMMIT")],
+            "idle",
+        ),
+        (vec![parse("SELECT 'text'"), sync(), simple(zone)], "idle"),
+    ] {
+        let mut client = Dialogue::new(&server, Options::default());
+        let requests = requests.concat();
+        client.request(&requests);
+        let before = client.run(&["EXECUTE p"]);
+        client.fail_over();
+        assert_eq!(client.events, [expected], "{}", requests.escape_ascii());
+        if expected != ended {
+            assert_eq!(client.run(&["EXECUTE p"]), before);
+        }
+    }
+}
+
+#[test]
+fn the_unnamed_statement_is_not_prepared_again_with_another_date_format() {
+    let server = Server::start();
+    let mut client = Dialogue::new(&server, Options::default());
+    let local = wire::extended(b"SELECT set_config('DateStyle', 'ISO, DMY', true)").concat();
+    let parse = message(b'P', "\0SELECT date '01/02/2027'\0\0\0");
+    client.request(&[local, parse, message(b'S', "")].concat());
+    client.fail_over();
+    assert_eq!(client.request(&message(b'B', [0; 8])), "E(57P01)");
+    assert_eq!(client.events, ["idle", "prepared_statement"]);
 }
