@@ -7,24 +7,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_proxy::{FirstPacket, Listen, PortKind, Routes, parse_first_packet};
+use pgha_proxy::{FirstPacket, Listen, PortKind, parse_first_packet};
 use pgha_session::Session;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, MemberAddress};
+use crate::config::Config;
 use crate::driver::Driver;
+use crate::members::{Stage, Tracker};
 use crate::metrics::Metrics;
-use crate::poll::poll_members;
 use crate::shared::Shared;
 use crate::sockets::linger;
 use crate::takeover::Listeners;
 use crate::upstream;
-use crate::view::Stage;
 
 const WORKER_NAME: &str = "sessions";
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -42,29 +41,28 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Binds the read-write and the read-only port.
+    /// Binds the read-write and the read-only port, and makes the tracker poll the session status.
     pub fn bind(
         ports: [Option<Listen>; 2],
         listeners: &mut Listeners,
         config: Config,
-        routes: watch::Receiver<Arc<Routes>>,
+        tracker: &mut Tracker,
     ) -> anyhow::Result<Self> {
         let mut bind = |(address, flag): Listen| {
             let listener = listeners.tcp(address);
             listener.with_context(|| format!("could not listen on {address} (change {flag})"))
         };
         let [read_write, read_only] = ports.map(|port| port.map(&mut bind).transpose());
+        let ports = [read_write?, read_only?];
         let workers: io::Result<_> = (0..config.limits.workers).map(|_| start_worker()).collect();
+        let (view, relay) = (tracker.view.clone(), listeners.cancel_relay()?);
+        let shared = Arc::new(Shared::new(config, view, Metrics::new()?, relay));
+        tracker.sessions = Some(Arc::clone(&shared));
         Ok(Self {
-            listeners: [read_write?, read_only?],
+            listeners: ports,
             workers: workers.context("could not start a worker thread")?,
-            connections: Arc::new(Semaphore::new(config.limits.connections_max)),
-            shared: Arc::new(Shared::new(
-                config,
-                routes,
-                Metrics::new()?,
-                listeners.cancel_relay()?,
-            )),
+            connections: Arc::new(Semaphore::new(shared.config.limits.connections_max)),
+            shared,
             next_id: AtomicUsize::new(0),
             retired: CancellationToken::new(),
         })
@@ -91,11 +89,10 @@ impl Proxy {
     }
 
     /// Serves until `stop`, and then until the open transactions have finished or timed out.
-    pub async fn run(self, members: watch::Receiver<Vec<MemberAddress>>, stop: CancellationToken) {
+    pub async fn run(self, stop: CancellationToken) {
         let shared = Arc::clone(&self.shared);
         tokio::select! {
             () = self.serve(stop) => {}
-            never = poll_members(&shared, members) => match never {},
             never = serve_relayed_cancels(&shared) => match never {},
             never = shared.metrics.log_increases() => match never {},
         }

@@ -1,5 +1,5 @@
-//! `pgha proxy --keep-sessions`: the sockets, timers and polling around the state machine in
-//! [`pgha_session`].
+//! The member tracker of `pgha proxy`, and for `--keep-sessions` the sockets and timers around the
+//! state machine in [`pgha_session`].
 
 #![allow(
     missing_docs,
@@ -9,16 +9,18 @@
 mod accept;
 mod config;
 mod driver;
+mod members;
 mod metrics;
+mod placement;
 mod poll;
 mod registry;
 mod shared;
 mod sockets;
 mod takeover;
 mod upstream;
-mod view;
 
 pub use accept::{Proxy, abort_on_panic_outside_sessions};
 pub use config::{Config, MemberAddress, Tls};
+pub use members::Tracker;
 pub use metrics::Metrics;
 pub use takeover::Listeners;

@@ -8,7 +8,8 @@ use pgha_proxy::PortKind;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::MemberAddress;
-use crate::view::{Location, Member};
+use crate::members::Member;
+use crate::placement::Location;
 
 /// Where to forward a cancel request, and with which key.
 pub(crate) type CancelTarget = (Arc<MemberAddress>, PortKind, Vec<u8>);

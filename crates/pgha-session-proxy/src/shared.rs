@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use pgha_core::Mono;
 use pgha_core::continuity::ServerId;
-use pgha_proxy::Routes;
 use pgha_session::{Functions, History};
 use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 
 use crate::config::Config;
+use crate::members::{self, View};
 use crate::metrics::Metrics;
 use crate::registry::Registry;
 use crate::takeover::CancelRelay;
-use crate::view::View;
 
 /// How many sessions move at a time. All at once would starve the new primary.
 const MOVING_IDLE_MAX: usize = 32;
@@ -61,7 +60,6 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     /// Identifies this process to the members.
     pub(crate) id: u64,
-    pub(crate) routes: watch::Receiver<Arc<Routes>>,
     pub(crate) view: watch::Sender<Arc<View>>,
     pub(crate) history: RwLock<History>,
     pub(crate) registry: Arc<Registry>,
@@ -82,15 +80,14 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         config: Config,
-        routes: watch::Receiver<Arc<Routes>>,
+        view: watch::Sender<Arc<View>>,
         metrics: Metrics,
         cancel_relay: CancelRelay,
     ) -> Self {
         Self {
             config,
             id: rand::random(),
-            routes,
-            view: watch::Sender::default(),
+            view,
             history: RwLock::default(),
             next_warning: Mutex::default(),
             registry: Arc::default(),
@@ -132,10 +129,6 @@ impl Shared {
     }
 
     pub(crate) fn update_view(&self, update: impl FnOnce(&mut View)) {
-        self.view.send_if_modified(|view| {
-            let before = Arc::clone(view);
-            update(Arc::make_mut(view));
-            *view != before
-        });
+        members::update(&self.view, update);
     }
 }

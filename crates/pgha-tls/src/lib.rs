@@ -29,7 +29,6 @@ pub use keyring::{AcceptedStream, Keyring};
 pub use secret::{ClusterSecret, SecretError, Secrets};
 pub use trust::ProvenNames;
 pub use user_ca::{OwnCertificate, OwnFiles, issuer_and_names, validity};
-pub use verify::unverified_client_config;
 
 /// The cryptography of all TLS connections.
 #[expect(deprecated, reason = "the post-quantum provider is a large C library")]

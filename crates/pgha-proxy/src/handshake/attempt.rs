@@ -222,8 +222,7 @@ async fn try_candidate(
     })
 }
 
-/// Encodes the preamble, with the client's address if the key is set. No member has the key while
-/// an older one, which cannot parse the address, is in the cluster.
+/// Encodes the preamble, with the client's address if this member has the key to sign it.
 fn preamble_of(preamble: &Preamble, client: &Client, origins: &Origins) -> Vec<u8> {
     match (client.origin, origins.key) {
         (Some(client), Some(key)) => preamble.encode_with_client(client, &key),

@@ -190,8 +190,8 @@ impl Handshake {
         Err(HandshakeEnd::Rejected(StartupError::TooManyOffers))
     }
 
-    /// The client address that the forwarding member reported. Older members, and those without the
-    /// key yet, report none.
+    /// The client address that the forwarding member reported. A member without the key reports
+    /// none.
     fn forwarded_origin(
         &self,
         size: usize,

@@ -15,11 +15,11 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::sleep;
 
 use crate::config::MemberAddress;
+use crate::members::View;
 use crate::metrics::Counted;
 use crate::registry::{CancelRequest, Registration};
 use crate::shared::{CacheEntry, Shared, now};
 use crate::sockets::Sockets;
-use crate::view::View;
 use task::{Running, Task};
 
 /// The search of a session for a server.

@@ -9,10 +9,11 @@ use pgha_session::{EndReason, Leave, Need};
 
 use super::task::{Queue, Task};
 use super::{Driver, Search};
+use crate::members::{Stage, View};
 use crate::metrics::Counted;
+use crate::placement::Location;
 use crate::shared::now;
 use crate::sockets::wait_for_close;
-use crate::view::{Location, Stage, View};
 
 /// A change of the view ends this wait early.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -178,8 +179,7 @@ impl Driver {
                 return Some(Task::Sleep(RECHECK_INTERVAL));
             }
         }
-        let routes = Arc::clone(&self.shared.routes.borrow());
-        let targets = view.targets(self.port, is_new, &routes);
+        let targets = view.targets(self.port, is_new);
         if search.must_pause || targets.is_empty() {
             if is_new && now() >= search.since + config.hold_timeout {
                 self.session.end(EndReason::Timeout);
@@ -195,7 +195,7 @@ impl Driver {
             PortKind::ReadWrite => 0,
             // Always through the same member, which balances the sessions. It keeps those of a
             // parallel `pg_dump` on one replica.
-            PortKind::ReadOnly => self.shared.id as usize % routes.read_only.len().max(1),
+            PortKind::ReadOnly => self.shared.id as usize % view.readers().0.len().max(1),
         };
         let target = targets[(first + search.failures as usize) % targets.len()];
         Some(self.after_turn(Task::Connect(Arc::clone(&target.address))))

@@ -16,17 +16,15 @@
 //! With `--keep-sessions`, [`pgha_session_proxy`] serves the ports instead of [`pgha_proxy`].
 
 mod args;
-mod cluster;
 mod endpoints;
-mod probe;
 mod resolver;
 mod session_args;
 mod socket;
 mod variables;
-mod watch;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -44,21 +42,19 @@ use hyper_util::service::TowerToHyperService;
 use pgha_api::http::metrics::{encode_response, proxy_metrics_response};
 use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Wiring};
 use pgha_runtime::logging::{self, LogConfig, LogFormat};
-use pgha_session_proxy::{Config, Listeners, Proxy};
+use pgha_session_proxy::{Config, Listeners, Proxy, Tracker};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::EXIT_USAGE;
 use crate::service_manager::ServiceManager;
-use cluster::Cluster;
 use endpoints::Endpoint;
 use resolver::Resolver;
-use watch::watch;
 
 pub(crate) use args::ProxyArgs;
 
@@ -119,13 +115,8 @@ async fn run(
     // A client of the unix socket has two more descriptors.
     let socket_clients_max = (limits.connections_max / 4).max(1);
     let [read_write, read_only] = args.listeners();
-    let hold = args.hold();
-    let first = Routes {
-        hold_timeout: hold,
-        ..Routes::hold("no member has been reached yet")
-    };
-    let (routes, receiver) = tokio::sync::watch::channel(Arc::new(first));
-    let (members, addresses) = tokio::sync::watch::channel(Vec::new());
+    let mut tracker = Tracker::new(args.hold(), args.send_proxy);
+    let routes = tracker.routes();
     let cancel = CancellationToken::new();
     let (port, _) = read_write.or(read_only).context("no port is enabled")?;
     let mut listeners = match args.sessions.takeover {
@@ -136,7 +127,7 @@ async fn run(
     let mut takeover = None;
     let (metrics, mut serving) = match sessions {
         Some(config) => {
-            let proxy = Proxy::bind(args.listeners(), &mut listeners, config, receiver.clone())?;
+            let proxy = Proxy::bind(args.listeners(), &mut listeners, config, &mut tracker)?;
             match listeners.control(port) {
                 Ok(control) => takeover = Some((control, proxy.retirement())),
                 Err(error) => tracing::warn!(%error, "no process will be able to take over"),
@@ -144,10 +135,7 @@ async fn run(
             let metrics = proxy.metrics();
             (
                 get(async move || encode_response(&metrics.collect())),
-                proxy
-                    .run(addresses, cancel.clone())
-                    .map(anyhow::Ok)
-                    .boxed_local(),
+                proxy.run(cancel.clone()).map(anyhow::Ok).boxed_local(),
             )
         }
         None => {
@@ -157,7 +145,7 @@ async fn run(
             let wiring = Wiring {
                 gate: Arc::new(Gate::new()),
                 admission: Arc::new(ReadOnlyAdmission::new()),
-                routes: receiver.clone(),
+                routes: routes.clone(),
                 cluster: Arc::new(OnceLock::new()),
             };
             (
@@ -168,7 +156,7 @@ async fn run(
     };
     let mut http = args
         .http_listen
-        .map(|address| start_http(address, &mut listeners, metrics, receiver))
+        .map(|address| start_http(address, &mut listeners, metrics, routes))
         .transpose()?;
     let socket = args
         .socket_dir
@@ -203,10 +191,20 @@ async fn run(
         Some(timeout(limit, join(sessions, socket)).await)
     };
     let resolver = Resolver::new(endpoints, [read_write, read_only]);
-    let cluster = Cluster::new(hold, args.send_proxy);
+    let (resolved, addresses) = watch::channel(Vec::new());
+    let report_target = |text: &str| {
+        tracing::info!("{text}");
+        if let Some(manager) = &manager {
+            manager.notify_status(text);
+        }
+    };
+    let mut tracking = pin!(join(
+        resolver.run(resolved),
+        tracker.run(addresses, report_target)
+    ));
     tokio::select! {
         result = &mut serving => return result,
-        never = watch(resolver, cluster, routes, members, manager.as_ref()) => match never {},
+        (never, _) = &mut tracking => match never {},
         Some(_) = retire => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -214,11 +212,15 @@ async fn run(
     tracing::info!(
         "shutting down: disconnecting sessions as their transactions finish, within {SHUTDOWN_GRACE:?}"
     );
-    if let Some(manager) = manager.filter(|_| !is_retired) {
+    if let Some(manager) = manager.as_ref().filter(|_| !is_retired) {
         manager.notify(&NotifyState::Stopping);
     }
     cancel.cancel();
-    serving.await
+    // A member's drain still needs the polls.
+    tokio::select! {
+        result = serving => result,
+        (never, _) = tracking => match never {},
+    }
 }
 
 /// Limit on concurrent HTTP clients. Further ones wait to be accepted.
@@ -227,7 +229,7 @@ const HTTP_CLIENTS_MAX: usize = 32;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-type RoutesReceiver = tokio::sync::watch::Receiver<Arc<Routes>>;
+type RoutesReceiver = watch::Receiver<Arc<Routes>>;
 
 /// Starts serving `/metrics` and `/health`.
 fn start_http(

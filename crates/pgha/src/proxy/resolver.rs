@@ -8,10 +8,12 @@ use futures_util::future::join_all;
 use pgha_proxy::Listen;
 use pgha_session_proxy::MemberAddress;
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::endpoints::Endpoint;
 
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A name service may answer with any number of addresses.
 const ADDRESSES_MAX: usize = 64;
@@ -44,8 +46,15 @@ impl Resolver {
         }
     }
 
+    pub(super) async fn run(mut self, addresses: watch::Sender<Vec<MemberAddress>>) -> ! {
+        loop {
+            addresses.send_replace(self.resolve_all().await);
+            sleep(RESOLVE_INTERVAL).await;
+        }
+    }
+
     /// The members in the order of the endpoints, each address once.
-    pub(super) async fn resolve_all(&mut self) -> Vec<MemberAddress> {
+    async fn resolve_all(&mut self) -> Vec<MemberAddress> {
         join_all(self.names.iter_mut().map(|name| name.resolve(&self.own))).await;
         let mut members: Vec<MemberAddress> = Vec::new();
         for member in self.names.iter().flat_map(ResolvedEndpoint::addresses) {
