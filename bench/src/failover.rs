@@ -9,8 +9,9 @@ use crate::{Figure, Unit};
 use pgha_harness::cluster::Cluster;
 use pgha_harness::load::{Load, LoadOptions, Record};
 use pgha_harness::member::Component;
+use pgha_harness::nemesis::{Kind, Roles};
 use pgha_harness::sql::Target;
-use pgha_harness::trial::Fault;
+use pgha_harness::trial;
 use pgha_harness::{checker, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -19,8 +20,7 @@ const ROWS_BEFORE: usize = 100;
 /// Rows after a fault, enough to include a late second outage.
 const ROWS_AFTER: usize = 200;
 /// Longer than any acceptable failover.
-const FREEZE_DURATION: Duration = Duration::from_secs(6);
-const CUT_DURATION: Duration = Duration::from_secs(6);
+const FAULT_DURATION: Duration = Duration::from_secs(6);
 const INSERT_INTERVAL: Duration = Duration::from_millis(10);
 /// The second client's statement timeout, in effect unlimited.
 const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,12 +48,12 @@ enum SecondClientMode {
 }
 
 pub(super) async fn postmaster(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::PostmasterKilled, rounds, SecondClientMode::None).await?;
+    let all = repeat(c, Kind::PostmasterKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps("postmaster killed (kill -9)", &all, 0.5, 1.0)])
 }
 
 pub(super) async fn sidecar(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::SidecarKilled, rounds, SecondClientMode::None).await?;
+    let all = repeat(c, Kind::SidecarKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps(
         "sidecar killed (raft leader elsewhere)",
         &all,
@@ -63,12 +63,12 @@ pub(super) async fn sidecar(c: &mut Cluster, rounds: usize) -> anyhow::Result<Ve
 }
 
 pub(super) async fn node(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::NodeKilled, rounds, SecondClientMode::None).await?;
+    let all = repeat(c, Kind::NodeKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps("whole node killed at once", &all, 2.0, 3.0)])
 }
 
 pub(super) async fn switchover(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::Switchover, rounds, SecondClientMode::None).await?;
+    let all = repeat(c, Kind::Switchover, rounds, SecondClientMode::None).await?;
     let refused = all.iter().map(|round| round.refused).collect();
     Ok(vec![
         gaps("planned switchover", &all, 0.4, 1.0),
@@ -77,13 +77,7 @@ pub(super) async fn switchover(c: &mut Cluster, rounds: usize) -> anyhow::Result
 }
 
 pub(super) async fn cut(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(
-        c,
-        Fault::NetworkCut(CUT_DURATION),
-        rounds,
-        SecondClientMode::Inside,
-    )
-    .await?;
+    let all = repeat(c, Kind::HostCut, rounds, SecondClientMode::Inside).await?;
     let old = |of: fn(&OldAcknowledgements, &Round) -> f64| -> Vec<f64> {
         all.iter()
             .filter_map(|round| Some(of(round.old.as_ref()?, round)))
@@ -109,13 +103,7 @@ pub(super) async fn cut(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Fi
 }
 
 pub(super) async fn frozen(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(
-        c,
-        Fault::NodeFrozen(FREEZE_DURATION),
-        rounds,
-        SecondClientMode::Outside,
-    )
-    .await?;
+    let all = repeat(c, Kind::NodeFrozen, rounds, SecondClientMode::Outside).await?;
     let late = all
         .iter()
         .filter_map(|round| Some(round.old.as_ref()?.after(round.healed) as f64))
@@ -200,7 +188,7 @@ fn gaps(title: &str, rounds: &[Round], median: f64, worst: f64) -> Figure {
 
 async fn repeat(
     cluster: &mut Cluster,
-    fault: Fault,
+    fault: Kind,
     rounds: usize,
     second: SecondClientMode,
 ) -> anyhow::Result<Vec<Round>> {
@@ -226,13 +214,14 @@ async fn repeat(
 
 async fn run_round(
     cluster: &mut Cluster,
-    fault: Fault,
+    fault: Kind,
     number: usize,
     second: SecondClientMode,
 ) -> anyhow::Result<Round> {
     wait_synchronous(cluster).await?;
-    let victim = fault.victim(cluster).await?;
-    if fault == Fault::SidecarKilled {
+    let roles = Roles::of(cluster).await?;
+    let victim = roles.primary.clone();
+    if fault == Kind::SidecarKilled {
         wait_for_other_leader(cluster, &victim).await?;
     }
     let known = cluster.history().await?.len();
@@ -244,9 +233,9 @@ async fn run_round(
     let load = begin(port.clone(), number).await?;
     let bystander = start_second_client(cluster, &victim, number, second).await?;
     let (in_load, injected_at) = (load.now(), Instant::now());
-    fault.inject(cluster, &victim).await?;
+    let mut injection = trial::inject(cluster, fault, FAULT_DURATION, &roles).await?;
     load.wait_for_rows(ROWS_AFTER, TIMEOUT).await?;
-    fault.heal(cluster, &victim, injected_at).await?;
+    trial::heal(cluster, &mut injection).await?;
     let healed = Instant::now();
     cluster.wait_healthy(TIMEOUT).await?;
     let origin = load.origin();

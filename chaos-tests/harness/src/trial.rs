@@ -1,14 +1,11 @@
 //! The faults that a cluster must survive without an operator. Injects and heals one under an
 //! insert load, then checks the final state and the acknowledged writes.
 
-use std::time::{Duration, Instant};
-
-use anyhow::Context;
+use std::time::Duration;
 
 use crate::cluster::Cluster;
 use crate::load::{Load, LoadOptions, Record};
-use crate::member::Component;
-use crate::netns::Cut;
+use crate::nemesis::{Entry, FaultTarget, Injection, Intensity, Kind, Roles};
 use crate::sql::Target;
 use crate::{checker, plain};
 
@@ -37,29 +34,30 @@ impl ExtraClients for NoExtraClients {
 }
 
 /// Injects the fault while `writer` inserts, waits for service, heals the fault, waits for
-/// convergence, and checks the rows.
+/// convergence, and checks the rows. `length` is as for [`inject`].
 pub async fn assert_survives(
     cluster: &mut Cluster,
-    fault: Fault,
+    fault: Kind,
+    length: Duration,
     writer: i32,
     extra_clients: &mut impl ExtraClients,
 ) -> anyhow::Result<()> {
-    let victim = fault.victim(cluster).await?;
+    let roles = Roles::of(cluster).await?;
     let before = primary_and_timeline(cluster).await?;
     let keeps_commits = cluster.status().await?.sync.keeps_commits;
-    let targets = ports_for(cluster, fault, &victim)?;
+    let targets = ports_for(cluster, fault, &roles)?;
     let load = Load::start(LoadOptions::new(writer, targets)).await?;
     load.wait_for_rows(60, RECOVERY_TIMEOUT).await?;
-    eprintln!("{fault:?} on {victim}");
-    let injected_at = Instant::now();
-    fault.inject(cluster, &victim).await?;
-    if fault.impact() == Impact::AllPortsLost {
-        fault.heal(cluster, &victim, injected_at).await?;
+    eprintln!("{fault:?} on {:?}", roles.resolve(target(fault)));
+    let mut injection = inject(cluster, fault, length, &roles).await?;
+    let hits_all = target(fault) == FaultTarget::All;
+    if hits_all {
+        heal(cluster, &mut injection).await?;
     }
     load.wait_for_rows(30, RECOVERY_TIMEOUT).await?;
     extra_clients.on_service_restored().await?;
-    if fault.impact() != Impact::AllPortsLost {
-        fault.heal(cluster, &victim, injected_at).await?;
+    if !hits_all {
+        heal(cluster, &mut injection).await?;
     }
     load.wait_for_rows(30, RECOVERY_TIMEOUT).await?;
     cluster.wait_healthy(CONVERGE_TIMEOUT).await?;
@@ -76,11 +74,11 @@ async fn primary_and_timeline(cluster: &Cluster) -> anyhow::Result<(Option<Strin
 }
 
 /// The ports of the members that the fault leaves alone; all where it spares none.
-pub fn ports_for(cluster: &Cluster, fault: Fault, victim: &str) -> anyhow::Result<Vec<Target>> {
-    match fault.impact() {
-        Impact::PrimaryLost if fault == Fault::Switchover => cluster.read_write_except(&[]),
-        Impact::AllPortsLost => cluster.read_write_except(&[]),
-        Impact::PrimaryLost | Impact::Untouched => cluster.read_write_except(&[victim]),
+pub fn ports_for(cluster: &Cluster, fault: Kind, roles: &Roles) -> anyhow::Result<Vec<Target>> {
+    match (fault, &roles.resolve(target(fault))[..]) {
+        (Kind::Switchover | Kind::AllKilled, _) => cluster.read_write_except(&[]),
+        (_, [victim]) => cluster.read_write_except(&[victim]),
+        (_, victims) => anyhow::bail!("{fault:?} hits {victims:?}"),
     }
 }
 
@@ -98,136 +96,42 @@ pub async fn check_rows(cluster: &Cluster, record: Record, in_place: bool) -> an
     verdict.assert_losses_reported(&journal, LAG_MAX + exposed_bytes)
 }
 
-/// A fault to inject into a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
-    /// `kill -9` of the primary's postmaster.
-    PostmasterKilled,
-    /// `kill -9` of the primary's sidecar; the service manager starts it again.
-    SidecarKilled,
-    /// `kill -9` of the primary's guard.
-    GuardKilled,
-    /// `kill -9` of everything of the primary at once; started again.
-    NodeKilled,
-    /// SIGSTOP of the primary's sidecar, SIGCONT later.
-    SidecarFrozen(Duration),
-    /// SIGSTOP of everything of the primary, SIGCONT later.
-    NodeFrozen(Duration),
-    /// The primary's host neither receives nor sends packets; healed later.
-    NetworkCut(Duration),
-    /// An operator runs `pg_ctl stop` on the primary.
-    StoppedManually,
-    /// An operator runs `pg_ctl promote` on a replica.
-    PromotedManually,
-    /// The data directory of a replica is gone.
-    ReplicaRemoved,
-    /// The data directory of the primary is gone, and with it its processes.
-    PrimaryRemoved,
-    /// `kill -9` of everything everywhere; started again.
-    AllKilled,
-    /// No fault: `pgha-ctl switchover` without a target.
-    Switchover,
+/// The members that a fault hits in a trial.
+pub const fn target(fault: Kind) -> FaultTarget {
+    match fault {
+        Kind::PromotedByHand | Kind::DataRemovedWhileRunning => FaultTarget::Replica(0),
+        Kind::AllKilled => FaultTarget::All,
+        _ => FaultTarget::Primary,
+    }
 }
 
-/// How a fault affects client sessions on the surviving members' ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Impact {
-    /// Their primary stops.
-    PrimaryLost,
-    /// All ports go down too.
-    AllPortsLost,
-    /// Nothing that they talk to is touched.
-    Untouched,
+/// Injects a fault, and waits for it if it is a switchover. A freeze or cut lasts at least `length`.
+pub async fn inject(
+    cluster: &mut Cluster,
+    fault: Kind,
+    length: Duration,
+    roles: &Roles,
+) -> anyhow::Result<Injection> {
+    let lasts = fault.is_freeze() || fault.drops_frames();
+    let entry = Entry {
+        at: Duration::ZERO,
+        kind: fault,
+        place: target(fault),
+        length: if lasts { length } else { Duration::ZERO },
+        dose: Intensity::None,
+    };
+    let mut injection = Injection::inject(cluster, entry, roles, roles).await?;
+    if injection.is_self_healing() {
+        injection.heal(cluster, true).await?;
+    }
+    Ok(injection)
 }
 
-impl Fault {
-    /// What it means for clients of other members.
-    pub const fn impact(self) -> Impact {
-        match self {
-            Self::PromotedManually | Self::ReplicaRemoved => Impact::Untouched,
-            Self::AllKilled => Impact::AllPortsLost,
-            Self::PostmasterKilled
-            | Self::SidecarKilled
-            | Self::GuardKilled
-            | Self::NodeKilled
-            | Self::SidecarFrozen(_)
-            | Self::NodeFrozen(_)
-            | Self::NetworkCut(_)
-            | Self::StoppedManually
-            | Self::PrimaryRemoved
-            | Self::Switchover => Impact::PrimaryLost,
-        }
-    }
-
-    /// Returns the member to hit: the primary, or the first replica for a replica fault.
-    pub async fn victim(self, cluster: &Cluster) -> anyhow::Result<String> {
-        let primary = cluster.primary().await?;
-        match self {
-            Self::PromotedManually | Self::ReplicaRemoved => {
-                let mut others = cluster.names().into_iter().filter(|name| *name != primary);
-                others.next().context("a cluster of one has no replica")
-            }
-            _ => Ok(primary),
-        }
-    }
-
-    /// Injects the fault.
-    pub async fn inject(self, cluster: &mut Cluster, victim: &str) -> anyhow::Result<()> {
-        let member = cluster.member_mut(victim)?;
-        match self {
-            Self::PostmasterKilled => member.kill(Component::Postmaster),
-            Self::SidecarKilled => member.kill(Component::Sidecar),
-            Self::GuardKilled => member.kill(Component::Guard),
-            Self::NodeKilled => member.kill(Component::Node),
-            Self::SidecarFrozen(_) => member.freeze(Component::Sidecar),
-            Self::NodeFrozen(_) => member.freeze(Component::Node),
-            Self::ReplicaRemoved => member.remove_postgres_directory(),
-            Self::PrimaryRemoved => {
-                member.remove_postgres_directory()?;
-                crate::process::signal_all(
-                    &member.postgres_processes(),
-                    nix::sys::signal::Signal::SIGKILL,
-                );
-                Ok(())
-            }
-            Self::NetworkCut(_) => {
-                let index = cluster.index(victim)?;
-                let network = cluster.network.as_ref().context("no namespaces to cut")?;
-                network.cut(Cut::Host(index))
-            }
-            Self::StoppedManually => pg_ctl(cluster, victim, &["stop", "-m", "fast"]),
-            Self::PromotedManually => pg_ctl(cluster, victim, &["promote"]),
-            Self::AllKilled => cluster.kill_at_once(cluster.names()),
-            Self::Switchover => cluster
-                .ctl()
-                .run_ok(&["switchover", "--yes"])
-                .await
-                .map(|_| ()),
-        }
-    }
-
-    /// Heals a persistent fault once its duration has elapsed: thaws processes, heals the network,
-    /// and restarts what a service manager would.
-    pub async fn heal(
-        self,
-        cluster: &mut Cluster,
-        victim: &str,
-        injected_at: Instant,
-    ) -> anyhow::Result<()> {
-        if let Self::SidecarFrozen(length) | Self::NodeFrozen(length) | Self::NetworkCut(length) =
-            self
-        {
-            tokio::time::sleep(length.saturating_sub(injected_at.elapsed())).await;
-        }
-        match self {
-            // The guard kills its tree and exits; the sidecar may have been terminated with it.
-            Self::SidecarFrozen(_) => cluster.member(victim)?.thaw(Component::Sidecar)?,
-            Self::NodeFrozen(_) => cluster.member(victim)?.thaw(Component::Node)?,
-            Self::NetworkCut(_) => cluster.network.as_ref().context("no network")?.heal()?,
-            _ => {}
-        }
-        cluster.restart_stopped()
-    }
+/// Heals a fault once it is due, and restarts what a service manager would.
+pub async fn heal(cluster: &mut Cluster, injection: &mut Injection) -> anyhow::Result<()> {
+    tokio::time::sleep_until(injection.due().into()).await;
+    injection.heal(cluster, true).await?;
+    cluster.restart_stopped()
 }
 
 /// Runs `pg_ctl` manually as the owner of the data directory, bypassing the sidecar.

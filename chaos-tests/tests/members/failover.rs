@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use pgha_harness::member::Component;
-use pgha_harness::trial::Fault;
+use pgha_harness::nemesis::Kind;
 use pgha_harness::trial::{self, NoExtraClients, assert_survives};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
@@ -19,9 +19,9 @@ use crate::helpers::{
 /// As long as the targets in docs/performance.md and PostgreSQL's own timeouts require.
 const FAULT_DURATION: Duration = Duration::from_secs(20);
 
-async fn survive_all(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
+async fn survive_all(cluster: &mut Cluster, faults: &[Kind]) -> anyhow::Result<()> {
     for (writer, fault) in (1..).zip(faults) {
-        assert_survives(cluster, *fault, writer, &mut NoExtraClients).await?;
+        assert_survives(cluster, *fault, FAULT_DURATION, writer, &mut NoExtraClients).await?;
     }
     Ok(())
 }
@@ -29,10 +29,7 @@ async fn survive_all(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_processes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let faults = [
-        Fault::SidecarFrozen(FAULT_DURATION),
-        Fault::NodeFrozen(FAULT_DURATION),
-    ];
+    let faults = [Kind::SidecarFrozen, Kind::NodeFrozen];
     survive_all(&mut cluster, &faults).await?;
     cluster.finish();
     Ok(())
@@ -44,7 +41,7 @@ async fn a_cut_network() -> anyhow::Result<()> {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
-    survive_all(&mut cluster, &[Fault::NetworkCut(FAULT_DURATION)]).await?;
+    survive_all(&mut cluster, &[Kind::HostCut]).await?;
     cluster.finish();
     Ok(())
 }
@@ -124,7 +121,7 @@ async fn wal_that_ends_within_a_record_blocks_no_commit() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
-    let replica = Fault::ReplicaRemoved.victim(&cluster).await?;
+    let replica = others(&cluster, &cluster.primary().await?).remove(0);
     let postmaster = cluster
         .member(&replica)?
         .processes_of(Component::Postmaster)?

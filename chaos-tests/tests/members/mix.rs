@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use pgha_harness::mix::{Activity, ClientClass, ClientMix, ClientOutcome, Driver};
+use pgha_harness::nemesis::{FaultTarget, Kind, Roles};
 use pgha_harness::sql::Target;
-use pgha_harness::trial::{Fault, Impact, assert_survives, ports_for};
+use pgha_harness::trial::{self, assert_survives, ports_for};
 use pgha_harness::{Cluster, ClusterOptions, netns};
 
 use ExpectedOutcome::{Cut, Kept, Terminated, TerminatedUnlessKilled, TerminatedUnlessSending};
@@ -31,29 +32,29 @@ enum ExpectedOutcome {
 }
 
 /// Idle, in a transaction, cancelling.
-const TABLE: [(Fault, [ExpectedOutcome; 3]); 13] = [
+const TABLE: [(Kind, [ExpectedOutcome; 3]); 13] = [
     (
-        Fault::Switchover,
+        Kind::Switchover,
         [Terminated, Terminated, TerminatedUnlessSending],
     ),
     (
-        Fault::StoppedManually,
+        Kind::StoppedByHand,
         [Terminated, Terminated, TerminatedUnlessSending],
     ),
-    (Fault::PostmasterKilled, [TerminatedUnlessKilled; 3]),
-    (Fault::GuardKilled, [TerminatedUnlessKilled; 3]),
-    (Fault::PrimaryRemoved, [TerminatedUnlessKilled; 3]),
-    (Fault::SidecarKilled, [Cut; 3]),
-    (Fault::NodeKilled, [Cut; 3]),
-    (Fault::AllKilled, [Cut; 3]),
-    (Fault::SidecarFrozen(FAULT_DURATION), [Cut; 3]),
-    (Fault::NodeFrozen(FAULT_DURATION), [Cut; 3]),
-    (Fault::NetworkCut(FAULT_DURATION), [Cut; 3]),
-    (Fault::PromotedManually, [Kept; 3]),
-    (Fault::ReplicaRemoved, [Kept; 3]),
+    (Kind::PostmasterKilled, [TerminatedUnlessKilled; 3]),
+    (Kind::GuardKilled, [TerminatedUnlessKilled; 3]),
+    (Kind::DataRemoved, [TerminatedUnlessKilled; 3]),
+    (Kind::SidecarKilled, [Cut; 3]),
+    (Kind::NodeKilled, [Cut; 3]),
+    (Kind::AllKilled, [Cut; 3]),
+    (Kind::SidecarFrozen, [Cut; 3]),
+    (Kind::NodeFrozen, [Cut; 3]),
+    (Kind::HostCut, [Cut; 3]),
+    (Kind::PromotedByHand, [Kept; 3]),
+    (Kind::DataRemovedWhileRunning, [Kept; 3]),
 ];
 
-fn expected(fault: Fault, activity: Activity) -> ExpectedOutcome {
+fn expected(fault: Kind, activity: Activity) -> ExpectedOutcome {
     let row = TABLE.iter().find(|(known, _)| *known == fault);
     let (_, [idle, in_transaction, cancelling]) = row.expect("every fault has its row");
     match activity {
@@ -79,7 +80,7 @@ fn permits(expected: ExpectedOutcome, class: ClientClass, actual: &str) -> bool 
 
 /// Checks the table's outcome, and also that nothing hangs, uncommitted rows are absent, and a new
 /// connection reaches a primary at the first try.
-fn check(fault: Fault, class: ClientClass, outcome: &ClientOutcome) -> anyhow::Result<()> {
+fn check(fault: Kind, class: ClientClass, outcome: &ClientOutcome) -> anyhow::Result<()> {
     let expected = expected(fault, class.activity);
     let as_expected = permits(expected, class, outcome.session_result());
     let committed = (class.activity == Activity::InTransaction).then_some(outcome.session_kept);
@@ -93,31 +94,26 @@ fn check(fault: Fault, class: ClientClass, outcome: &ClientOutcome) -> anyhow::R
 }
 
 /// Every port whose sidecar the fault leaves alive, the primary's own among them.
-async fn ports(cluster: &Cluster, fault: Fault) -> anyhow::Result<Vec<Target>> {
+async fn ports(cluster: &Cluster, fault: Kind) -> anyhow::Result<Vec<Target>> {
     match fault {
-        Fault::PostmasterKilled
-        | Fault::GuardKilled
-        | Fault::StoppedManually
-        | Fault::PromotedManually
-        | Fault::ReplicaRemoved
-        | Fault::PrimaryRemoved
-        | Fault::Switchover => cluster.read_write_except(&[]),
-        Fault::SidecarKilled
-        | Fault::NodeKilled
-        | Fault::SidecarFrozen(_)
-        | Fault::NodeFrozen(_)
-        | Fault::NetworkCut(_)
-        | Fault::AllKilled => ports_for(cluster, fault, &fault.victim(cluster).await?),
+        Kind::PostmasterKilled
+        | Kind::GuardKilled
+        | Kind::StoppedByHand
+        | Kind::PromotedByHand
+        | Kind::DataRemovedWhileRunning
+        | Kind::DataRemoved
+        | Kind::Switchover => cluster.read_write_except(&[]),
+        _ => ports_for(cluster, fault, &Roles::of(cluster).await?),
     }
 }
 
 /// All faults in turn on one cluster, each with fifty clients of its own.
-async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::Result<()> {
+async fn on_a_new_cluster(options: ClusterOptions, faults: &[Kind]) -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(options.with_tls()).await?;
     for (round, fault) in (1..).zip(faults) {
         let targets = ports(&cluster, *fault).await?;
         let mut mix = ClientMix::start(&cluster.tls()?, &targets, round).await?;
-        assert_survives(&mut cluster, *fault, round, &mut mix).await?;
+        assert_survives(&mut cluster, *fault, FAULT_DURATION, round, &mut mix).await?;
         for (class, outcomes) in mix.outcomes() {
             for outcome in outcomes {
                 check(*fault, *class, outcome)?;
@@ -131,10 +127,10 @@ async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn switchover_and_manual_actions() -> anyhow::Result<()> {
     let faults = [
-        Fault::Switchover,
-        Fault::StoppedManually,
-        Fault::PromotedManually,
-        Fault::ReplicaRemoved,
+        Kind::Switchover,
+        Kind::StoppedByHand,
+        Kind::PromotedByHand,
+        Kind::DataRemovedWhileRunning,
     ];
     // No lease lapses here: a machine that is busy with other tests must not cause a failover.
     let options = ClusterOptions::new(3).initial("lease_ms", 6_000);
@@ -144,10 +140,10 @@ async fn switchover_and_manual_actions() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed() -> anyhow::Result<()> {
     let faults = [
-        Fault::PostmasterKilled,
-        Fault::SidecarKilled,
-        Fault::GuardKilled,
-        Fault::NodeKilled,
+        Kind::PostmasterKilled,
+        Kind::SidecarKilled,
+        Kind::GuardKilled,
+        Kind::NodeKilled,
     ];
     on_a_new_cluster(ClusterOptions::new(3), &faults).await
 }
@@ -156,10 +152,10 @@ async fn killed() -> anyhow::Result<()> {
 #[ignore = "minutes: make proof"]
 async fn frozen_removed_and_all_at_once() -> anyhow::Result<()> {
     let faults = [
-        Fault::SidecarFrozen(FAULT_DURATION),
-        Fault::NodeFrozen(FAULT_DURATION),
-        Fault::PrimaryRemoved,
-        Fault::AllKilled,
+        Kind::SidecarFrozen,
+        Kind::NodeFrozen,
+        Kind::DataRemoved,
+        Kind::AllKilled,
     ];
     on_a_new_cluster(ClusterOptions::new(3), &faults).await
 }
@@ -171,14 +167,14 @@ async fn cut_off() -> anyhow::Result<()> {
         return Ok(());
     }
     let options = ClusterOptions::new(3).in_namespaces();
-    on_a_new_cluster(options, &[Fault::NetworkCut(FAULT_DURATION)]).await
+    on_a_new_cluster(options, &[Kind::HostCut]).await
 }
 
 /// Where nothing that clients talk to is touched, no session may end.
 #[test]
 fn the_table_matches_each_fault_impact() {
     for (fault, sessions) in TABLE {
-        let untouched = fault.impact() == Impact::Untouched;
+        let untouched = matches!(trial::target(fault), FaultTarget::Replica(_));
         assert_eq!(sessions == [Kept; 3], untouched, "{fault:?}");
     }
 }

@@ -154,6 +154,9 @@ pub enum Kind {
     StoppedByHand,
     /// The data directory is gone.
     DataRemoved,
+    /// The data directory is gone, and the sidecar has to stop its processes. In no schedule.
+    #[value(skip)]
+    DataRemovedWhileRunning,
     /// Several of the others at a time, and switchovers meanwhile.
     Mixed,
 }
@@ -162,7 +165,7 @@ impl Kind {
     /// As the terminal and the results show it.
     pub fn name(self) -> String {
         self.to_possible_value()
-            .map_or_else(String::new, |value| value.get_name().to_owned())
+            .map_or_else(|| format!("{self:?}"), |value| value.get_name().to_owned())
     }
 
     /// Returns true if a member must be prepared for it, so that it can hit no other member.
@@ -310,7 +313,7 @@ impl Kind {
                 (true, IMMEDIATELY, None, SUSTAINED)
             }
             Self::StoreRestored => (true, IMMEDIATELY, None, SUSTAINED),
-            Self::DataRemoved => (true, IMMEDIATELY, None, INSTANT),
+            Self::DataRemoved | Self::DataRemovedWhileRunning => (true, IMMEDIATELY, None, INSTANT),
             // A refused switchover does not count as successful.
             Self::Switchover => (false, IMMEDIATELY, None, INSTANT),
             // Its renewals or their replies do not arrive. A guard that is unresponsive for half a

@@ -185,6 +185,10 @@ pub(super) async fn start(
         Kind::PromotedByHand => processes::promote(cluster, victim).await,
         Kind::StoppedByHand => processes::stop(cluster, victim),
         Kind::DataRemoved => processes::remove_data(cluster, victim),
+        Kind::DataRemovedWhileRunning => {
+            cluster.member(victim)?.remove_postgres_directory()?;
+            Ok(ActiveFault::Nothing)
+        }
         Kind::FlappingCut | Kind::DistantFailover | Kind::SlowDiskFailover | Kind::Mixed => {
             anyhow::bail!("a schedule, not a fault")
         }
