@@ -9,10 +9,11 @@ use pgha_session::{EndReason, Leave, Need};
 
 use super::task::{Queue, Task};
 use super::{Driver, Search};
+use crate::members::{Stage, View};
 use crate::metrics::Counted;
+use crate::placement::Location;
 use crate::shared::now;
 use crate::sockets::wait_for_close;
-use crate::view::{Location, Stage, View};
 
 /// A change of the view ends this wait early.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,8 +47,6 @@ impl Driver {
             Stage::Draining => self.session.shut_down(),
             Stage::Stopping => self.session.end(EndReason::ProxyShutdown),
         }
-        let replays = self.shared.config.session.replays && self.port == PortKind::ReadWrite;
-        self.session.set_yielding(replays && view.awaits_replays());
         if let Some(location) = location {
             let leaves_early = self.turn.is_some() && self.may_leave_early(&view);
             self.had_idle_turn =
@@ -84,9 +83,6 @@ impl Driver {
         {
             self.judge();
         }
-        let position = self.session.replay_position();
-        self.ticket
-            .move_to(position.filter(|_| self.port == PortKind::ReadWrite));
         if !self.session.is_asking() {
             self.functions = None;
         }
@@ -102,12 +98,11 @@ impl Driver {
             Need::Nothing | Need::Close => None,
             Need::Server => self.plan_connection(view),
             Need::History => Some(Task::Sleep(RETRY_DELAY * 4)),
-            Need::Turn => Some(Task::AwaitReplays(self.ticket.place())),
             Need::Functions => Some(self.after_turn(Task::LockFunctions)),
             Need::ShutdownCheck => self.session.server().map(Task::CheckShutdown),
         };
         let is_settled = task.is_none() && self.session.is_attached() && !self.session.is_asking();
-        if is_settled || matches!(task, Some(Task::Sleep(_) | Task::AwaitReplays(_))) {
+        if is_settled || matches!(task, Some(Task::Sleep(_))) {
             self.turn = None;
         }
         task
@@ -129,7 +124,6 @@ impl Driver {
     fn after_turn(&self, task: Task) -> Task {
         match self.turn.is_some() || self.established.is_none() {
             true => task,
-            false if self.ticket.place().is_some() => Task::TakeTurn(Queue::Replaying),
             false if self.session.is_client_waiting() => Task::TakeTurn(Queue::Waiting),
             false if self.session.is_attached() => Task::TakeTurn(Queue::Idle),
             false => Task::TakeTurn(Queue::Restoring),
@@ -185,8 +179,7 @@ impl Driver {
                 return Some(Task::Sleep(RECHECK_INTERVAL));
             }
         }
-        let routes = Arc::clone(&self.shared.routes.borrow());
-        let targets = view.targets(self.port, is_new, &routes);
+        let targets = view.targets(self.port, is_new);
         if search.must_pause || targets.is_empty() {
             if is_new && now() >= search.since + config.hold_timeout {
                 self.session.end(EndReason::Timeout);
@@ -202,7 +195,7 @@ impl Driver {
             PortKind::ReadWrite => 0,
             // Always through the same member, which balances the sessions. It keeps those of a
             // parallel `pg_dump` on one replica.
-            PortKind::ReadOnly => self.shared.id as usize % routes.read_only.len().max(1),
+            PortKind::ReadOnly => self.shared.id as usize % view.readers().0.len().max(1),
         };
         let target = targets[(first + search.failures as usize) % targets.len()];
         Some(self.after_turn(Task::Connect(Arc::clone(&target.address))))
