@@ -1,8 +1,6 @@
 //! What members publish so that `pgha proxy --keep-sessions` can decide whether a session may
 //! continue on another server (P16).
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Cause, JournalEntry};
@@ -10,8 +8,6 @@ use crate::{ClusterState, Epoch, Lsn, StartKind};
 
 /// A session that has missed more primary changes than this cannot continue.
 pub const CHANGES_MAX: usize = 16;
-/// How long a new primary waits for the proxies to replay their transactions.
-pub const REPLAY_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The response to `GET /sessions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
