@@ -69,10 +69,9 @@ impl Rollout {
     pub(super) async fn begin(old: &Binaries) -> anyhow::Result<Self> {
         let started = Instant::now();
         let options = ClusterOptions::with_default_sizes(MEMBERS)
-            // Each member would size it for the whole host, and older releases do not know `sizes`.
+            // Each member would size it for the whole host.
             .initial("postgres.parameters.shared_buffers", "32MB");
         let mut cluster = Cluster::prepare(options)?;
-        // A warning in `doctor` below level 8. Older releases have no flag for it.
         let rule = b"postgres: {hba: [host app app 10.0.0.0/8 scram-sha-256]}";
         let config = cluster.scratch.path().join("pgha.yml");
         cluster.account.write_file(&config, rule, 0o600)?;
@@ -82,6 +81,7 @@ impl Rollout {
         let versions = Versions::install_old(&mut cluster, old)?;
         cluster.restart_stopped()?;
         cluster.wait_healthy(FORMATION_TIMEOUT).await?;
+        let old_level = cluster.status().await?.feature_level;
         let mut rollout = Self {
             cluster,
             versions,
@@ -91,12 +91,10 @@ impl Rollout {
             logs: Logs::default(),
             writer: 0,
             changes: 0,
-            old_level: 1,
+            old_level: old_level.context("the cluster has no feature level")?,
             totals: Totals::default(),
         };
         rollout.epoch = rollout.newest_epoch().await?;
-        let level = rollout.cluster.status().await?.feature_level;
-        rollout.old_level = level.unwrap_or(rollout.old_level);
         println!(
             "  {:5.1} s  three members run the old program",
             started.elapsed().as_secs_f64()

@@ -25,8 +25,6 @@ use Version::{New, Old};
 
 /// The level that a cluster reaches automatically once all members run this checkout's version.
 const EXPECTED_LEVEL: u64 = Level::KNOWN.0 as u64;
-/// The level of a version whose status reports none.
-const FIRST_LEVEL: u64 = 1;
 pub(super) const REPLICAS_FIRST: UpgradeSequence = [OneReplica, OtherReplica, Primary];
 pub(super) const PRIMARY_LAST: UpgradeSequence = [OtherReplica, OneReplica, Primary];
 pub(super) const PRIMARY_FIRST: UpgradeSequence = [Primary, OneReplica, OtherReplica];
@@ -152,17 +150,7 @@ impl Rollout {
             .map(|(key, value)| format!("{key}={value}"));
         let ctl = self.ctl(version, through)?;
         let change = ["settings", "set", &set[0], &set[1], "--yes"];
-        // Release 0.1.0 refuses the change when Raft leadership moves, and its user would retry.
-        loop {
-            let answer = ctl.run(&change).await?;
-            let has_moved = ["does not lead", "not the Raft leader"]
-                .iter()
-                .any(|text| answer.stderr.contains(text));
-            if version == New || !has_moved {
-                anyhow::ensure!(answer.code == 0, "{change:?}: {answer:?}");
-                break;
-            }
-        }
+        ctl.run_ok(&change).await?;
         let names = self.running_members();
         wait::until("the change on every member", TIMEOUT, || async {
             let known = checks::agreed_settings(&self.cluster, &names).await?;
@@ -313,7 +301,7 @@ impl Rollout {
             let ctl = self.ctl(New, &name)?;
             wait::until(&format!("level {expected} on {name}"), TIMEOUT, || async {
                 let status: Status = ctl.json(&["status"]).await?;
-                let level = status.feature_level.unwrap_or(FIRST_LEVEL);
+                let level = status.feature_level.context("no feature level")?;
                 anyhow::ensure!(level == expected, "{name} tells level {level}");
                 Ok(())
             })

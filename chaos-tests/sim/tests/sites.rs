@@ -67,7 +67,8 @@ impl Sites {
         let mut settings = before.clone();
         settings.set("sync.mode", mode).expect("valid");
         settings.set("sync.site", site).expect("valid");
-        sites.propose(before.change_to(&settings, Level::KNOWN).expect("valid"));
+        let change = before.change_to(&settings, Level::KNOWN).expect("valid");
+        sites.propose(Command::ChangeSettings(change));
         sites
     }
 

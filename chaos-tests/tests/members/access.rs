@@ -366,7 +366,7 @@ async fn check_role_permissions(
         refused.assert_refused(1, &["ann", "revoked"])
     })
     .await?;
-    ctl.run_ok(&["identity", "restore", "ann"]).await?;
+    ctl.run_ok(&["identity", "unrevoke", "ann"]).await?;
     Ok(())
 }
 

@@ -250,7 +250,7 @@ async fn check_pitr(cluster: &Cluster) -> anyhow::Result<String> {
             "{table}"
         );
     }
-    ctl.run_ok(&["restore", "back"]).await?;
+    ctl.run_ok(&["restore", "cancel"]).await?;
     let accept = ["restore", "accept", "--yes"];
     ctl.run(&accept)
         .await?

@@ -129,17 +129,13 @@ async fn start_task(
     let name = &node.config.name;
     let (kind, title) = match request.what() {
         _ if request.by.is_empty() => return Ok(None),
-        What::Accept | What::FindWal | What::Unspecified => return Ok(None),
+        What::Accept | What::FindWal | What::Place | What::Unspecified => return Ok(None),
         What::Backup => ("backup", format!("{} backup", request.kind)),
         What::Check => ("backup_check", "check of WAL archiving".to_owned()),
         What::Proof => ("backup_prove", format!("test restore on {name}")),
         What::Restore => (
             "restore",
             format!("restore to {} on {name}", request.target),
-        ),
-        What::Place => (
-            "restore_accept",
-            format!("switch of {name} to the restored data"),
         ),
         What::GiveUp => (
             "restore_cancel",
@@ -202,13 +198,10 @@ async fn run(
             found.map(|()| String::new())
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
-        (What::Place, _) => preview::compat::place_restore(&node, &backups)
-            .await
-            .map_err(anyhow::Error::msg),
         (What::GiveUp, _) => preview::cancel_restore(&node, &backups)
             .await
             .map_err(anyhow::Error::msg),
-        (What::Restore | What::Accept | What::Unspecified, _) => {
+        (What::Restore | What::Accept | What::Place | What::Unspecified, _) => {
             bail!("this member does not recognize the requested backup operation")
         }
     }
@@ -251,10 +244,8 @@ impl Backup for BackupService {
             sender.require_member()?;
         }
         // Accepting data loss requires the admin role.
-        if matches!(
-            request.what(),
-            What::Restore | What::Place | What::GiveUp | What::Accept
-        ) || request.resume_expiry
+        if matches!(request.what(), What::Restore | What::GiveUp | What::Accept)
+            || request.resume_expiry
         {
             sender.require_role(Role::Admin)?;
         }
@@ -282,8 +273,7 @@ impl Backup for BackupService {
                 return accept::run(&node, &backups, &request.by, &sender).await;
             }
             let is_delegated = request.primary.is_some();
-            let swaps_data = request.what() == What::Place
-                || (request.what() == What::GiveUp && preview::compat::is_placed(&backups));
+            let swaps_data = request.what() == What::GiveUp && preview::placed::is_placed(&backups);
             let accepted = format!("{} accepted the request", node.config.name);
             let work = async {
                 match request.what() {
@@ -311,7 +301,7 @@ impl Backup for BackupService {
                 outcome
             };
             if swaps_data && outcome.kind == OutcomeKind::Done {
-                preview::compat::restart_sidecar();
+                preview::placed::restart_sidecar();
             }
         });
         Ok(progress_response(receiver))

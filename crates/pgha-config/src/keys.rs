@@ -111,13 +111,8 @@ fn as_variable(name: &str) -> String {
     format!("{VARIABLE_PREFIX}{name}")
 }
 
-/// Other names of keys in the file.
-const ALIASES: [(&str, &str); 1] = [("scripts.before_promote", "scripts.pre_promote")];
-
 /// The key of that name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
-    let alias = ALIASES.iter().find(|(alias, _)| *alias == name);
-    let name = alias.map_or(name, |(_, name)| name);
     KEYS.iter().find(|key| key.name == name)
 }
 

@@ -264,7 +264,7 @@ pub(crate) fn check_hba(
     members: Option<&[HbaAddress]>,
     is_new: bool,
 ) -> Result<(), ConfigError> {
-    // 0.2.0 accepted `ident`, so an existing member only warns of it.
+    // An existing member may have run with `ident` since 0.2.0, so it only warns of it.
     let own = match is_new {
         true => config.hba.get(),
         false => config

@@ -103,8 +103,7 @@ pub struct Change {
     pub wal_end: Option<Lsn>,
     /// See [`RecoveryEnd::first_xid`].
     pub first_xid: Option<u64>,
-    /// False if an operator chose the data, forced the promotion or restarted the primary in place,
-    /// and from members before 0.5.
+    /// False if an operator chose the data, forced the promotion or restarted the primary in place.
     #[serde(default)]
     pub allows_replay: bool,
 }

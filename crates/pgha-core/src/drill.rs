@@ -39,8 +39,7 @@ pub struct Switchover {
     pub failed_statements: Option<u64>,
     /// The applications that did not reconnect.
     pub missing: Vec<Application>,
-    /// What became of the sessions of `pgha proxy --keep-sessions`. Absent without such a proxy,
-    /// and below [`crate::Level::V0_4`].
+    /// What became of the sessions of `pgha proxy --keep-sessions`. Absent without such a proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions: Option<SessionCounts>,
 }

@@ -12,7 +12,7 @@ pub const MIN_FREE_BYTES: u64 = 4 * MIB;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FreeSpace {
-    /// Tables can grow. Members of earlier releases count as this.
+    /// Tables can grow.
     #[default]
     Enough,
     /// Only the reserve is left: PostgreSQL runs, and refuses growth.

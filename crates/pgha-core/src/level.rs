@@ -9,6 +9,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::MemberName;
+
 /// A feature level, named after the release that introduced it. A released level never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -38,6 +40,17 @@ impl Level {
     pub const V0_7: Self = Self(12);
     /// The highest level that this binary supports.
     pub const KNOWN: Self = Self::V0_7;
+    /// The lowest level at which this binary runs a cluster. A store of a lower level still opens,
+    /// and its level rises before anything else happens.
+    pub const OLDEST: Self = Self::V0_6;
+
+    /// Refuses a member whose binary supports only this level, if it cannot run beside this one.
+    pub fn check_member(self, name: &MemberName) -> Result<(), TooOld> {
+        if self < Self::OLDEST {
+            return Err(TooOld(name.clone()));
+        }
+        Ok(())
+    }
 
     /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
     /// no field for it.
@@ -50,6 +63,11 @@ impl Level {
         Self(level).max(Self::V0_1)
     }
 }
+
+/// A member's binary is older than [`Level::OLDEST`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("pgha on {0} is older than 0.6.0: upgrade every member to 0.6.0 first")]
+pub struct TooOld(MemberName);
 
 impl Default for Level {
     fn default() -> Self {

@@ -49,7 +49,7 @@ pub use ids::{
     SystemIdentifier, TimelineId,
 };
 pub use journal::StartKind;
-pub use level::Level;
+pub use level::{Level, TooOld};
 pub use lsn::{Lsn, LsnError};
 pub use member::{Addresses, Member, MemberKind, Tags};
 pub use reason::{Reason, Severity};

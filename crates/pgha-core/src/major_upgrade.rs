@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lineage::Lineage;
-use crate::{Epoch, Level, Lsn, MemberName, SystemIdentifier, TimelineId};
+use crate::{Epoch, Lsn, MemberName, SystemIdentifier, TimelineId};
 
 /// How long clients wait, and the cluster with them, while `pg_upgrade` converts the data in place.
 pub const IN_PLACE_TIMEOUT_MS: u64 = 600_000;
@@ -368,36 +368,6 @@ pub enum UpgradeStep {
         /// Why the shadows were discarded.
         why: String,
     },
-}
-
-impl UpgradeStep {
-    /// The lowest feature level that understands it.
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Begin { deferred: true, .. } | Self::Proceed { .. } => Level::V0_6,
-            Self::Begin { accepted, .. } | Self::Rollback { accepted, .. }
-                if !accepted.is_empty() =>
-            {
-                Level::V0_5
-            }
-            Self::Begin {
-                rows: Some(rows), ..
-            }
-            | Self::Rollback {
-                rows: Some(rows), ..
-            } if rows.transaction_wait_ms.is_some() => Level::V0_5,
-            Self::Begin { rows: Some(_), .. }
-            | Self::Begin {
-                rehearsal: true, ..
-            }
-            | Self::Rollback { rows: Some(_), .. }
-            | Self::Cutover {
-                compared: Some(_), ..
-            }
-            | Self::Accept { .. } => Level::V0_4,
-            _ => Level::V0_3,
-        }
-    }
 }
 
 /// What a member reports about its shadow instance.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::operation::Change;
 use crate::settings::SyncMode;
-use crate::{ClusterState, Level, Member, MemberName, RaftId};
+use crate::{ClusterState, Member, MemberName, RaftId};
 
 pub use placement::balanced_count;
 
@@ -100,14 +100,7 @@ pub fn next_change(
     });
     let ready: Vec<_> = ready.cloned().collect();
     let mut steps: Vec<_> = steps.into_iter().collect();
-    if state.level < Level::V0_2 {
-        steps.extend(
-            ready
-                .into_iter()
-                .map(|(name, id)| (name, MembershipStep::Promote(id))),
-        );
-        steps.sort_by(|(left, _), (right, _)| left.cmp(right));
-    } else if steps.is_empty() {
+    if steps.is_empty() {
         steps.extend(plan_voter_change(
             state,
             group,
@@ -157,28 +150,21 @@ pub fn has_pending_voters(
     let learners = state.members.iter().filter(learns).count();
     // A member that lost its store has a new id, and takes the place of the old one.
     let replaces = voters.iter().any(|id| !is_member(state, *id));
-    match (state.level < Level::V0_2, learners) {
-        (_, 0) => false,
-        (true, _) => true,
-        (false, _) => {
-            let present = state
-                .members
-                .iter()
-                .filter(|it| voters.contains(&it.1.raft_id) || learns(it));
-            let sites = present.map(|(_, member)| member.tags.site.as_str());
-            replaces || will_add_voters(state.level, voters.len(), learners, sites)
-        }
-    }
+    let present = state
+        .members
+        .iter()
+        .filter(|it| voters.contains(&it.1.raft_id) || learns(it));
+    let sites = present.map(|(_, member)| member.tags.site.as_str());
+    learners > 0 && (replaces || will_add_voters(voters.len(), learners, sites))
 }
 
 /// Whether more members will vote. `sites` has the site of each voter and learner.
 pub fn will_add_voters<'a>(
-    level: Level,
     voters: usize,
     learners: usize,
     sites: impl IntoIterator<Item = &'a str>,
 ) -> bool {
-    match balanced_count(sites).filter(|_| level >= Level::V0_5) {
+    match balanced_count(sites) {
         Some(count) => voters < count,
         None => should_promote_learners(voters, learners),
     }
@@ -209,7 +195,7 @@ pub fn expired_member_removal(
 ) -> Option<Change> {
     let ttl = Duration::from_millis(state.settings.member_ttl_ms);
     let record = state.primary().filter(|record| record.opened)?;
-    if ttl.is_zero() || state.paused || state.level < Level::V0_2 || state.members.len() <= 3 {
+    if ttl.is_zero() || state.paused || state.members.len() <= 3 {
         return None;
     }
     let away = || {

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use pgha_core::report::MemberReport;
-use pgha_core::{Applied, ClusterState, Command};
+use pgha_core::{Applied, ClusterState, Command, Level};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -87,6 +87,12 @@ fn apply_as_released(release: &str, name: &str) {
         }
     }
     assert!(states > 0, "{name} has no state");
+    let raise = Command::RaiseLevel {
+        expected: state.level,
+        level: Level::KNOWN,
+        members: state.voting_members(),
+    };
+    assert_eq!(state.apply(u64::MAX, &raise), Ok(()), "{release}, {name}");
 }
 
 #[test]
@@ -112,9 +118,8 @@ fn a_full_journal_drops_the_entries_that_the_released_version_drops() {
 /// silent.
 #[test]
 fn reports_of_released_members_are_understood() {
-    let paths = RELEASES.map(|release| fixtures(release).join("messages/reports.jsonl"));
-    let reports = paths.map(|path| fs::read_to_string(path).expect("there"));
-    for line in reports.concat().lines() {
+    let reports = fixtures("0.6.0").join("messages/reports.jsonl");
+    for line in fs::read_to_string(reports).expect("there").lines() {
         let report: MemberReport =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         let released: Value = serde_json::from_str(line).expect("JSON");

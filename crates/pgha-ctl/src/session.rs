@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use pgha_core::Level;
+use pgha_core::{Level, TooOld};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::backup_client::BackupClient;
@@ -58,16 +58,6 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    /// Whether the cluster records operations, and runs those of several steps.
-    pub(crate) fn records_operations(&self) -> bool {
-        self.status.feature_level >= Some(Level::V0_5.0)
-    }
-
-    /// Returns true for release 0.1.0, which reports no feature level.
-    fn runs_first_release(&self) -> bool {
-        self.status.feature_level.is_none()
-    }
-
     /// Asks this member for the status as `member` sees it.
     pub(crate) async fn status_of(&self, member: &str) -> Result<v1::StatusReply, Failure> {
         let request = |mut client: Client| async move {
@@ -249,18 +239,16 @@ impl Session {
     }
 
     /// Returns the first member that sees a quorum, or else the first that answers. Among those
-    /// with a quorum, members with a hung Raft store come last, as do those of release 0.1.0, which
-    /// knows neither the others' versions nor most operations. A change goes only to this member,
+    /// with a quorum, members with a hung Raft store come last. A change goes only to this member,
     /// because a retry elsewhere might apply it twice.
     pub(crate) async fn contact(&self) -> Result<Contact> {
         let deadline = Instant::now() + self.timeout;
-        let (mut old, mut first, mut refusal) = (None, None, None);
+        let (mut stale, mut first, mut refusal) = (None, None, None);
         let mut failures = Vec::new();
         for endpoint in &self.endpoints {
-            let is_outdated = |it: &Contact| it.runs_first_release() || it.status.stale_ms > 0;
             match connect_member(endpoint, deadline).await {
-                Ok(contact) if contact.status.quorum && is_outdated(&contact) => {
-                    old = old.or(Some(contact));
+                Ok(contact) if contact.status.quorum && contact.status.stale_ms > 0 => {
+                    stale = stale.or(Some(contact));
                 }
                 Ok(contact) if contact.status.quorum => return Ok(contact),
                 Ok(contact) => first = first.or(Some(contact)),
@@ -270,7 +258,7 @@ impl Session {
                 Err(failure) => failures.push((endpoint.clone(), failure.text())),
             }
         }
-        let first = old.or(first);
+        let first = stale.or(first);
         first.ok_or_else(|| refusal.map_or(CtlError::Unreachable(failures), CtlError::Refused))
     }
 }
@@ -285,10 +273,22 @@ pub(crate) async fn connect_member(
         Ok(Response::new((client, status)))
     };
     let (client, status) = attempt(endpoint, deadline, STATUS_TIMEOUT, request).await?;
+    check_versions(&status).map_err(|too_old| Failure::Refused(too_old.to_string()))?;
     Ok(Contact {
         client,
         status,
         endpoint: endpoint.clone(),
+    })
+}
+
+/// Refuses a cluster with an old member, which would ignore options that it does not know.
+fn check_versions(status: &v1::StatusReply) -> Result<(), TooOld> {
+    if status.quorum && status.feature_level.is_none() {
+        return Level::V0_1.check_member(&status.answered_by.as_str().into());
+    }
+    status.members.iter().try_for_each(|member| {
+        let knows = member.knows_level.map_or(Level::KNOWN, Level);
+        knows.check_member(&member.name.as_str().into())
     })
 }
 

@@ -1,9 +1,9 @@
 //! Validates major upgrade operations on the Raft leader.
 
 use pgha_core::major_upgrade::{AcceptedDifferences, RowCheck, Stage, Upgrade, UpgradeStep};
-use pgha_core::{ClusterState, Level, MemberName};
+use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::Joined;
-use pgha_node::rpc::{RefusalCode, Refused};
+use pgha_node::rpc::Refused;
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
 
@@ -13,29 +13,7 @@ pub fn resolve(
     state: &ClusterState,
     wanted: v1::UpgradePostgres,
 ) -> Result<UpgradeStep, Refused> {
-    let step = resolve_step(joined, state, wanted)?;
-    if step.level() > state.level {
-        return Err(too_old());
-    }
-    Ok(step)
-}
-
-fn too_old() -> Refused {
-    let text = "not all members support this major upgrade operation: upgrade pgha first (see \
-                `pgha-ctl upgrade --check`)";
-    Refused::because(RefusalCode::VersionTooOld, text)
-}
-
-fn resolve_step(
-    joined: &Joined,
-    state: &ClusterState,
-    wanted: v1::UpgradePostgres,
-) -> Result<UpgradeStep, Refused> {
-    // An upgrade that pgha 0.3 has begun can be finished while members of that version remain.
-    let (is_current, rows) = (state.level >= Level::V0_4, row_check(wanted.rows)?);
-    if state.level < Level::V0_3 || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
-        return Err(too_old());
-    }
+    let rows = row_check(wanted.rows)?;
     let accepted = AcceptedDifferences::new(wanted.accepted)?;
     let wanted = wanted.step.ok_or("no upgrade step was specified")?;
     let upgrade = state.upgrade.as_ref().filter(|upgrade| upgrade.is_live());
@@ -78,14 +56,10 @@ fn resolve_step(
         }
         (Wanted::Back(_), Stage::Switched, true) => Ok(UpgradeStep::Rollback {
             index,
-            rows: is_current.then_some(rows),
+            rows: Some(rows),
             accepted,
         }),
-        (Wanted::Accept(_), Stage::Switched, _) if is_current => Ok(UpgradeStep::Accept { index }),
-        (Wanted::Accept(_), Stage::Switched, _) => {
-            let why = format!("PostgreSQL {serves} was accepted");
-            Ok(UpgradeStep::End { index, why })
-        }
+        (Wanted::Accept(_), Stage::Switched, _) => Ok(UpgradeStep::Accept { index }),
         (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_rollback) => {
             let why = format!("cancelled; the cluster stays on PostgreSQL {serves}");
             Ok(if is_rollback {

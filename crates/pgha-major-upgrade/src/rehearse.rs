@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use pgha_core::major_upgrade::{AcceptedDifferences, RowCheck, ShadowState, Stage, Upgrade};
 use pgha_core::text::human_bytes;
-use pgha_core::{ClusterState, Level, Lsn};
+use pgha_core::{ClusterState, Lsn};
 use pgha_data::Installation;
 use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
@@ -151,7 +151,7 @@ impl Rehearsal<'_> {
         )?;
         let (primary, mut check) = (tunnel.session().await?, v1::VersionCheck::default());
         self.statements = shadow::examine::costly_statements(&primary).await?;
-        if self.options.follow.is_zero() || state.level < Level::V0_4 {
+        if self.options.follow.is_zero() {
             return Ok(false);
         }
         let own = state.members.get(&work_dir.node.config.name);

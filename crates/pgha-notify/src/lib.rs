@@ -118,11 +118,11 @@ async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
     }
 }
 
-/// The cluster state, if this member is the Raft leader and all members support notifications.
+/// The cluster state, if this member is the Raft leader of a cluster that accepts changes.
 fn leader_view(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
-    let is_supported = |state: &ClusterState| state.level >= Level::V0_2;
+    let is_supported = |state: &ClusterState| state.level >= Level::OLDEST;
     (role.is_leader && role.quorum_fresh && is_supported(&view.state)).then_some(view)
 }
 

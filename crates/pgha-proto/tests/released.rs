@@ -8,15 +8,8 @@ use std::path::{Path, PathBuf};
 use pgha_proto::v1;
 use prost::Message;
 
-/// Each release, with the number of its messages and calls in `fixtures/`.
-const RELEASES: [(&str, usize, usize); 6] = [
-    ("0.1.0", 69, 21),
-    ("0.2.0", 141, 32),
-    ("0.3.0", 176, 43),
-    ("0.4.0", 184, 45),
-    ("0.5.0", 196, 50),
-    ("0.6.0", 197, 50),
-];
+/// Each release that runs beside this one, with the number of its messages and calls in `fixtures/`.
+const RELEASES: [(&str, usize, usize); 1] = [("0.6.0", 197, 50)];
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -53,18 +53,17 @@ pub async fn check(level: Level) -> anyhow::Result<()> {
     // The arguments of `run` are those of `check-config`.
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
     check_config(&binary, &args).await?;
-    check_feature_level(&binary, level).await
+    check_feature_level(&binary, level.max(Level::OLDEST)).await
 }
 
 /// Checks that the binary supports `level`. One that is too old would reject the store and exit,
 /// and two such members would cost the quorum.
 async fn check_feature_level(binary: &Path, level: Level) -> anyhow::Result<()> {
     let args = ["knows-level".into(), level.to_string().into()];
-    // Release 0.1.0 supports the first level, but lacks this subcommand.
     ensure!(
-        level.is_first() || output(binary, &args).await?.status.success(),
-        "{} is too old for this cluster (feature level {level}): install the version that the \
-         other members run, or a later one",
+        output(binary, &args).await?.status.success(),
+        "{} does not support this cluster's feature level {level}: install the version that the \
+         other members run, or the next one",
         binary.display()
     );
     Ok(())
@@ -148,15 +147,13 @@ mod tests {
         script("content", "exit 0");
         assert_eq!(refusal("content").await, Ok(()));
 
-        // Like release 0.1.0, which lacks `knows-level`.
         script("old", r#"[ "$1" = check-config ]"#);
         let old = dir.path().join("old");
-        assert!(check_feature_level(&old, Level::V0_1).await.is_ok());
-        let why = check_feature_level(&old, Level::V0_2)
+        let why = check_feature_level(&old, Level::V0_7)
             .await
             .expect_err("too old");
-        assert!(why.to_string().contains("feature level 7"), "{why}");
-        let known = check_feature_level(&dir.path().join("content"), Level::V0_2).await;
+        assert!(why.to_string().contains("feature level 12"), "{why}");
+        let known = check_feature_level(&dir.path().join("content"), Level::V0_7).await;
         assert!(known.is_ok());
     }
 }

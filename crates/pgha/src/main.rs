@@ -208,7 +208,9 @@ fn main() -> ExitCode {
                 }
             }
         }
-        Command::KnowsLevel { level } if Level(level) <= Level::KNOWN => ExitCode::SUCCESS,
+        Command::KnowsLevel { level } if (Level::OLDEST..=Level::KNOWN).contains(&Level(level)) => {
+            ExitCode::SUCCESS
+        }
         Command::KnowsLevel { .. } => ExitCode::FAILURE,
         Command::Release => release::main(),
     }

@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use pgha_core::Level;
+
 /// Runs `pgha check-config` with space-separated arguments.
 fn check_config(line: &str, variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgha"));
@@ -111,4 +113,16 @@ fn nothing_is_touched_by_a_refused_run() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert_eq!(text(&output.stderr).lines().count(), 1, "{output:?}");
     assert!(!data_dir.exists());
+}
+
+/// A sidecar asks its replacement, so one of an old cluster keeps running.
+#[test]
+fn knows_level_accepts_only_the_levels_that_this_binary_runs() {
+    let (oldest, known) = (Level::OLDEST.0, Level::KNOWN.0);
+    for level in oldest - 1..=known + 1 {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pgha"));
+        let status = command.args(["knows-level", &level.to_string()]).status();
+        let is_known = status.expect("can be started").success();
+        assert_eq!(is_known, (oldest..=known).contains(&level), "{level}");
+    }
 }

@@ -94,8 +94,8 @@ impl ScriptRunner {
                 };
                 let set = BTreeMap::from([(key, value)]);
                 let changed = before.changed(&set, &[]);
-                let command = changed.and_then(|changed| before.change_to(&changed, level));
-                let command = command.map_err(|error| error.to_string())?;
+                let change = changed.and_then(|changed| before.change_to(&changed, level));
+                let command = Command::ChangeSettings(change.map_err(|error| error.to_string())?);
                 return Ok(self.propose(|_, _| command));
             }
             _ => {}

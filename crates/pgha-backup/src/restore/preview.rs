@@ -1,7 +1,7 @@
 //! `pgha-ctl restore`: restores next to a member's data directory for inspection. The result
 //! replaces the cluster's data once an operator accepts it.
 
-pub(crate) mod compat;
+pub(crate) mod placed;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -49,7 +49,7 @@ pub(crate) struct RestoreRecord {
     pub(crate) timeline: TimelineId,
     /// Absent before release 0.5.0.
     pub(crate) fork_ids: Option<BTreeMap<TimelineId, ForkId>>,
-    /// Where the member's former data is, once [`compat::place_restore`] has replaced it.
+    /// Where the member's former data is, if the restored data has replaced it: see [`placed`].
     pub(crate) former: Option<PathBuf>,
 }
 
@@ -348,7 +348,7 @@ pub(crate) async fn cancel_restore(
     ensure_not_accepted(node)?;
     backups.preview.lock().await.take();
     if let Some(former) = &restore_record.former {
-        compat::put_back(node, former)?;
+        placed::put_back(node, former)?;
     }
     abandon(backups)?;
     recovery(server, backups).remove().await.map_err(message)?;

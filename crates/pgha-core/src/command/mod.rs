@@ -77,8 +77,8 @@ pub enum Command {
     },
     /// Changes settings atomically, as resolved by the proposing member.
     ChangeSettings(SettingsChange),
-    /// Changes settings atomically, by the rules of the first feature level. Not proposed at higher
-    /// levels.
+    /// Changes settings atomically, by the rules of the first feature level. Only stored logs
+    /// have it.
     SetSettings {
         /// The version that the change was made from.
         expected_version: u64,
@@ -95,7 +95,7 @@ pub enum Command {
         replaces: Option<RaftId>,
         /// The new member record.
         member: Member,
-        /// The feature level that its binary supports, capped at the cluster's level.
+        /// The feature level that its binary supports.
         #[serde(default, skip_serializing_if = "Level::is_first")]
         knows: Level,
     },

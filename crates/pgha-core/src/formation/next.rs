@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{ExistingData, Hello, StorageState};
 use crate::command::Adopted;
-use crate::{ClusterId, Generation, Level, MemberName, Reason};
+use crate::{ClusterId, Generation, MemberName, Reason};
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -215,14 +215,6 @@ pub(super) fn choose_initial_data(
         );
         return Err((Reason::SystemIdentifiersDiffer, text));
     }
-    // Release 0.1.0 would make new data on a member that has none.
-    if let Some(old) = members.iter().find(|member| member.knows < Level::V0_2) {
-        let text = format!(
-            "{} has existing data, but pgha on {} is too old to adopt it: install this version there",
-            one.name, old.name
-        );
-        return Err((Reason::VersionTooOld, text));
-    }
     // Ties go to a former primary, then to the first by name.
     let reach = |found: &ExistingData| Reverse((found.timeline, found.end, found.is_primary));
     with_data.sort_by_key(|(_, found)| reach(found));
@@ -247,16 +239,6 @@ pub(super) fn choose_initial_data(
             best.name
         );
         return Err((Reason::NoCandidate, text));
-    }
-    if let Some(old) = members
-        .iter()
-        .find(|it| is_standby && it.knows < Level::V0_6)
-    {
-        let text = format!(
-            "pgha on {} is too old to form a standby cluster: install this version there",
-            old.name
-        );
-        return Err((Reason::VersionTooOld, text));
     }
     Ok(Some(Adopted {
         node: best.name.clone(),
@@ -298,6 +280,9 @@ pub(super) fn peer_conflict(
                 answer.name
             );
             return Some((Reason::PeerListsDiffer, text));
+        }
+        if let Err(too_old) = answer.knows.check_member(name) {
+            return Some((Reason::VersionTooOld, too_old.to_string()));
         }
         let forming = matches!(
             answer.storage_state,

@@ -319,11 +319,7 @@ fn standbys_form_a_standby_cluster_unless_their_primary_may_be_a_member() {
         has_source: true,
         ..with_data("c", 7, (1, 70), true)
     };
-    let old = Hello {
-        knows: Level::V0_5,
-        ..standby("c", 40)
-    };
-    for third in [empty.clone(), primary, old] {
+    for third in [empty.clone(), primary] {
         assert!(matches!(step(third), FormationStep::Wait(..)));
     }
     let others = ["a", "b"].map(|name| hello(name, StorageState::Nothing));
@@ -363,26 +359,34 @@ fn data_that_is_in_doubt_forms_no_cluster() {
         Reason::NoCandidate,
         &["b has a standby's data directory", "postgres.data_dir"],
     );
-    // Release 0.1.0 makes data where it finds none.
-    let old = Hello {
-        knows: Level::V0_1,
-        ..empty("c")
+}
+
+#[test]
+fn a_peer_that_is_too_old_blocks_formation() {
+    let me = hello("a", StorageState::Nothing);
+    let step = |knows| {
+        let peer = Hello {
+            knows,
+            ..hello("c", StorageState::Nothing)
+        };
+        next(&me, None, &answers([nothing("b"), Some(peer)], ["b", "c"]))
     };
-    refused(
-        [with_data("a", 7, (1, 50), true), empty("b"), old],
-        Reason::VersionTooOld,
-        &["a has existing data", "pgha on c", "install this version"],
+    assert_eq!(step(Level::OLDEST), form(None));
+    let text = "pgha on c is older than 0.6.0: upgrade every member to 0.6.0 first";
+    assert_eq!(
+        step(Level::V0_5),
+        FormationStep::Wait(Reason::VersionTooOld, text.to_owned())
     );
 }
 
 #[test]
 fn an_unsupported_setting_blocks_formation() {
     let me = Hello {
-        newest_setting: Some((Level::V0_2, "slot_ttl".to_owned())),
+        newest_setting: Some((Level::V0_7, "implicit_reject".to_owned())),
         ..hello("a", StorageState::Nothing)
     };
     let old = Hello {
-        knows: Level::V0_1,
+        knows: Level::V0_6,
         ..hello("c", StorageState::Nothing)
     };
     let peers = |last| answers([nothing("b"), last], ["b", "c"]);
@@ -392,7 +396,7 @@ fn an_unsupported_setting_blocks_formation() {
     };
     assert_eq!(reason, Reason::VersionTooOld);
     assert!(
-        text.contains("slot_ttl") && text.contains("pgha on c"),
+        text.contains("implicit_reject") && text.contains("pgha on c"),
         "{text}"
     );
 }

@@ -1,16 +1,17 @@
 use super::*;
+use crate::Level;
 use crate::state::{LastPrimary, PrimaryRecord};
 use crate::{Addresses, Epoch, Lsn, Member, MemberKind, Nonce, Phase, StartKind, TimelineId};
 
 /// A cluster with these members, each `(number of its name, Raft id)`.
-fn cluster(level: Level, members: &[(u64, u64)]) -> ClusterState {
+fn cluster(members: &[(u64, u64)]) -> ClusterState {
     let member = |id: u64| {
         let store = format!("s{id}").into();
         Member::new(MemberKind::Data, RaftId(id), store, Addresses::default())
     };
     ClusterState {
         cluster_id: "c".into(),
-        level,
+        level: Level::OLDEST,
         members: members
             .iter()
             .map(|(n, id)| (name(*n), member(*id)))
@@ -38,7 +39,7 @@ impl Scene {
     fn new(members: u64, voters: u64) -> Self {
         let all: Vec<_> = (1..=members).map(|n| (n, n)).collect();
         Self {
-            state: cluster(Level::V0_2, &all),
+            state: cluster(&all),
             voters: (1..=voters).collect(),
             learners: (voters + 1..=members).map(|n| (n, n)).collect(),
             gone: Vec::new(),
@@ -202,30 +203,21 @@ fn a_removed_member_leaves_the_group() {
 }
 
 #[test]
-fn at_the_first_level_every_member_gets_a_vote() {
-    let mut scene = Scene::new(4, 1);
-    scene.state.level = Level::V0_1;
-    assert_eq!(scene.settle(), [2, 3, 4]);
-}
-
-#[test]
 fn a_failing_change_does_not_starve_other_members() {
     let mut scene = Scene::new(4, 1);
-    scene.state.level = Level::V0_1;
-    scene.learners.pop();
-    let promote = |id: u64| Some((format!("n{id}"), MembershipStep::Promote(RaftId(id))));
-    let add = Some(("n4".to_owned(), MembershipStep::AddLearner(RaftId(4))));
-    assert_eq!(scene.next(None), promote(2));
-    assert_eq!(scene.next(Some(2)), promote(3));
-    assert_eq!(scene.next(Some(3)), add);
-    assert_eq!(scene.next(Some(4)), promote(2));
-    assert_eq!(scene.next(Some(9)), promote(2));
+    scene.learners.clear();
+    let add = |id: u64| Some((format!("n{id}"), MembershipStep::AddLearner(RaftId(id))));
+    assert_eq!(scene.next(None), add(2));
+    assert_eq!(scene.next(Some(2)), add(3));
+    assert_eq!(scene.next(Some(3)), add(4));
+    assert_eq!(scene.next(Some(4)), add(2));
+    assert_eq!(scene.next(Some(9)), add(2));
 }
 
 #[test]
 fn member_with_new_store_replaces_its_old_raft_id() {
     let mut scene = Scene::new(3, 3);
-    scene.state = cluster(Level::V0_2, &[(1, 1), (2, 2), (3, 4)]);
+    scene.state = cluster(&[(1, 1), (2, 2), (3, 4)]);
     let replace = MembershipStep::Replace {
         old: RaftId(3),
         new: RaftId(4),
@@ -240,7 +232,7 @@ fn a_member_that_was_ruled_out_gets_no_vote_before_it_has_another_id() {
     scene.learners.clear();
     scene.state.ruled_out = [RaftId(2)].into();
     assert_eq!(scene.next(None), None);
-    scene.state.members = cluster(Level::V0_2, &[(1, 1), (2, 4)]).members;
+    scene.state.members = cluster(&[(1, 1), (2, 4)]).members;
     assert_eq!(
         scene.next(None),
         Some(("n2".into(), MembershipStep::AddLearner(RaftId(4))))
@@ -316,7 +308,7 @@ fn serve(state: &mut ClusterState) {
 /// member needs that vote to complete the removal.
 #[test]
 fn a_removed_member_keeps_its_store_while_it_is_a_voter() {
-    let mut state = cluster(Level::V0_2, &[(1, 1)]);
+    let mut state = cluster(&[(1, 1)]);
     state.removed.push(crate::operation::Removed {
         name: name(3),
         raft_id: RaftId(3),
@@ -333,7 +325,6 @@ fn a_removed_member_keeps_its_store_while_it_is_a_voter() {
 /// A cluster with a primary, and a member for each letter, which is its site.
 fn with_sites(sites: &str, voters: u64) -> Scene {
     let mut scene = Scene::new(sites.len() as u64, voters);
-    scene.state.level = Level::V0_5;
     serve(&mut scene.state);
     for (member, site) in scene.state.members.values_mut().zip(sites.chars()) {
         member.tags.site = site.to_string();
@@ -376,10 +367,7 @@ fn a_returning_witness_regains_its_vote_once_it_is_stable() {
 }
 
 #[test]
-fn votes_stay_during_a_rollout_and_while_the_primary_is_unreachable() {
-    let mut rollout = with_sites("aabc", 3);
-    rollout.state.level = Level::V0_4;
-    assert_eq!(rollout.next(None), None);
+fn votes_stay_while_the_primary_is_unreachable() {
     let mut cut = with_sites("bacb", 3);
     if let Phase::Primary(record) = &mut cut.state.phase {
         record.node = name(2);

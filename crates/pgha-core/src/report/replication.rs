@@ -23,7 +23,6 @@ pub struct SlotReport {
 #[serde(default)]
 pub struct Standbys {
     /// The newest change of the synchronous set that the primary knew of when it reported this.
-    /// Absent before release 0.6.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub as_of: Option<u64>,
     /// The change of the synchronous set that the primary has applied
@@ -38,7 +37,7 @@ pub struct Standbys {
     #[serde(skip_serializing_if = "crate::member::is_zero")]
     pub unconfirmed: u64,
     /// The server-wide `synchronous_commit` that PostgreSQL runs with. Absent until it has been
-    /// read, and before release 0.5.0.
+    /// read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub synchronous_commit: Option<String>,
     /// The time of the journal's last step, if the gate opened only after the opening was committed.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{KEYS, Key, SLOT_PREFIX, SettingError, Settings, released};
+use super::{KEYS, Key, SLOT_PREFIX, SettingError, Settings};
 use crate::Level;
 
 /// The limit on all keys and values together. Several messages carry all settings.
@@ -108,6 +108,12 @@ impl Settings {
         })
     }
 
+    /// The change that turns these settings into `changed`, if a cluster at `level` supports it.
+    pub fn change_to(&self, changed: &Self, level: Level) -> Result<SettingsChange, SettingError> {
+        changed.check_level(level)?;
+        Ok(self.resolved(changed))
+    }
+
     /// The change that turns these settings into `changed`.
     pub(crate) fn resolved(&self, changed: &Self) -> SettingsChange {
         SettingsChange {
@@ -127,7 +133,7 @@ impl Settings {
 
     /// Refuses a key that some member's binary may not know, because it would be missing from that
     /// member's state.
-    pub(crate) fn check_level(&self, level: Level) -> Result<(), SettingError> {
+    fn check_level(&self, level: Level) -> Result<(), SettingError> {
         match self.highest_level_key().filter(|(needs, _)| *needs > level) {
             Some((_, key)) => Err(SettingError {
                 value: self.values().remove(&key).unwrap_or_default(),
@@ -139,7 +145,8 @@ impl Settings {
         }
     }
 
-    /// The setting that needs the highest feature level, if it is above the first.
+    /// The setting that needs the highest feature level, if it is above the first. A stored
+    /// `Create` derives the cluster's first level from this.
     pub fn highest_level_key(&self) -> Option<(Level, String)> {
         let defaults = Self::default();
         let is_set = |key: &&Key| (key.show)(self) != (key.show)(&defaults);
@@ -182,20 +189,6 @@ impl Settings {
             (key, gone)
         }));
         summary
-    }
-
-    /// The change by key, as members of the first release take it: what to set, and what to unset.
-    pub(crate) fn keys_to(&self, changed: &Self) -> Result<(Texts, Vec<String>), SettingError> {
-        let (old, new) = (self.values(), changed.values());
-        let unset = old.keys().filter(|key| !new.contains_key(*key)).cloned();
-        let unset: Vec<_> = unset.collect();
-        let set = new
-            .into_iter()
-            .filter(|(key, value)| old.get(key) != Some(value));
-        let set = set.collect();
-        // Members of the first release validate the entry again, by their own rules.
-        released::change(self, &set, &unset)?;
-        Ok((set, unset))
     }
 
     /// Applies the change without validation.

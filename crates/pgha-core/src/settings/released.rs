@@ -1,7 +1,7 @@
 //! How an entry of the first feature level changes settings.
 //!
-//! Frozen: members of release 0.1.0 validate these entries by the same rules when they apply them,
-//! and every later version replays their logs. Changing a rule, default or spelling here would give
+//! Frozen: release 0.1.0 validated these entries by the same rules when it applied them, and every
+//! later version replays its logs. Changing a rule, default or spelling here would give
 //! two states from one log. The current rules are in `table` and `parameters`, and validate a
 //! change once, before it is proposed.
 

@@ -6,7 +6,7 @@ use crate::command::{Adopted, Command};
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::Lineage;
 use crate::operation::Operation;
-use crate::{Consent, Level, Source, SourceHistory, TimelineId};
+use crate::{Consent, Source, SourceHistory, TimelineId};
 
 /// How long a demoted primary may take to checkpoint and stop. After that it stops without the
 /// checkpoint.
@@ -14,7 +14,7 @@ const STEP_DOWN_TIMEOUT_MS: u64 = 60_000;
 
 impl ClusterState {
     /// What an operator agrees to by demoting the cluster now. `history` is absent if the source has not been promoted yet.
-    pub fn consent_to_follow(&self, history: Option<&SourceHistory>) -> Option<Consent> {
+    pub fn consent_to_follow(&self, history: Option<&SourceHistory>) -> Consent {
         let mut consent = Consent::default();
         if history.is_none_or(|it| Some(it.system_identifier) == self.system_identifier) {
             let promoted = self
@@ -36,7 +36,7 @@ impl ClusterState {
                 )
             });
         }
-        (self.level >= Level::V0_5).then_some(consent)
+        consent
     }
 
     /// Begins in the state of a demoted cluster. No divergence is known yet, so none is agreed to.

@@ -9,7 +9,7 @@ use super::refusal::Applied;
 use crate::command::{SyncStep, Synchronize};
 use crate::settings::{SyncMode, SyncSite};
 use crate::sync::{InForce, SyncSet};
-use crate::{Level, Member, MemberName, StartKind};
+use crate::{Member, MemberName, StartKind};
 
 /// The standbys that commits wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -249,11 +249,6 @@ impl ClusterState {
                 SyncMode::Strict => self.settings.sync_count,
                 SyncMode::Sync | SyncMode::Async => 1,
             }
-    }
-
-    /// Whether every member understands sets of standbys.
-    pub fn supports_synchronous(&self) -> bool {
-        self.level >= Level::V0_2
     }
 }
 

@@ -362,10 +362,7 @@ fn settings_changes_are_retained_separately_from_other_operations() {
     let mut set = |state: &mut ClusterState, value: &str| {
         let wanted = [("postgres.parameters.work_mem".to_owned(), value.to_owned())].into();
         let changed = state.settings.changed(&wanted, &[]).unwrap();
-        let command = state.settings.change_to(&changed, Level::V0_2).unwrap();
-        let Command::ChangeSettings(change) = command else {
-            panic!("{command:?}");
-        };
+        let change = state.settings.resolved(&changed);
         index += 1;
         let command = operation(Change::Settings(Box::new(change)));
         state.apply(index, &command).unwrap();

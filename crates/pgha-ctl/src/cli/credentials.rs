@@ -51,7 +51,6 @@ pub(crate) enum IdentityCommand {
     /// Revoke all identities with the given name.
     Revoke(IdentityNameArgs),
     /// Reinstate the revoked identities with the given name.
-    #[command(alias = "restore")]
     Unrevoke(IdentityNameArgs),
 }
 

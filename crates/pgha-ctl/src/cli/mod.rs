@@ -174,7 +174,6 @@ pub(crate) enum Command {
     /// Allow a member to become primary despite a collation mismatch.
     ///
     /// Also lists the indexes to rebuild.
-    #[command(alias = "accept-sorting")]
     AcceptCollation(OneMember),
     /// Drain a member for host maintenance.
     ///
@@ -186,10 +185,8 @@ pub(crate) enum Command {
     /// Stop PostgreSQL on one or more members.
     ///
     /// It stays stopped until you run `start`.
-    #[command(alias = "fence")]
     Stop(StopArgs),
     /// Start PostgreSQL on stopped members.
-    #[command(alias = "unfence")]
     Start(StopArgs),
     /// Pause automatic failover (maintenance mode).
     Pause(PauseArgs),

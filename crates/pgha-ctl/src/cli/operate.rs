@@ -321,7 +321,6 @@ pub(crate) enum RestoreCommand {
         yes: bool,
     },
     /// Discard the restored data and keep the current data.
-    #[command(alias = "back")]
     Cancel,
 }
 

@@ -27,7 +27,6 @@ pub(super) struct Backups {
     backups: Vec<Backup>,
     /// The earliest target for point-in-time recovery. Null without a backup.
     restorable_from: Option<String>,
-    /// Null if the member is older than 0.5.0.
     windows: Option<Vec<Window>>,
     /// When the newest WAL file was seen in the repository.
     archived_at: Option<String>,

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use pgha_core::Level;
 use pgha_proto::json::outcome::Change;
 use pgha_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -12,7 +11,7 @@ use super::follow::{follow_operation, with_outcome};
 use crate::cli::{FailoverArgs, SlotLoss, SwitchoverArgs, WaitArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
-use crate::error::{CtlError, Result};
+use crate::error::Result;
 use crate::output::note;
 use crate::session::{Contact, Session};
 
@@ -30,9 +29,6 @@ pub(super) const WAIT_FOR_COMPLETION: WaitArgs = WaitArgs {
     yes: true,
     no_wait: false,
 };
-
-/// This flag needs a feature level check: a 0.1.0 member would ignore it and execute the operation.
-const DRY_RUN: &str = "--dry-run";
 
 /// What happens to the current primary.
 pub(super) enum Handover {
@@ -74,12 +70,15 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     let mut contact = session.contact().await?;
     print_warnings(&contact, Some(&args.to), FAILOVER_WARNINGS_TIMEOUT).await;
     let request = v1::FailoverRequest {
+        to: args.to.clone(),
         allow_data_loss: args.allow_data_loss,
         dry_run,
-        ..failover_request(session, &contact, args.to.clone())
+        timeout_ms: millis(session.timeout),
+        seen_epoch: contact.status.served_epoch,
+        by: caller_name(),
+        ..v1::FailoverRequest::default()
     };
     if dry_run {
-        require_operations(&contact, DRY_RUN)?;
         let submitted = contact.client.failover(request);
         let result =
             follow_operation(session, &WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
@@ -131,7 +130,7 @@ async fn print_warnings(contact: &Contact, target: Option<&str>, limit: Duration
         note(&format!("warning: {}", problem.text));
     }
     let leaves = status.primary.is_some() && status.primary.as_deref() != target;
-    if !leaves || status.feature_level < Some(Level::V0_4.0) {
+    if !leaves {
         return Some(());
     }
     let mut client = contact.readiness_client().await.ok()?;
@@ -149,20 +148,6 @@ fn primary(contact: &Contact) -> &str {
 
 pub(super) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Fails if the cluster's feature level does not support operations. A multi-step command must
-/// check this first, or the members would refuse only after a pointless switchover.
-pub(super) fn require_operations(contact: &Contact, what: &str) -> Result {
-    let level = contact.status.feature_level.unwrap_or(Level::V0_1.0);
-    if level >= Level::V0_2.0 {
-        return Ok(());
-    }
-    Err(CtlError::Refused(format!(
-        "{what} requires feature level {}, but the cluster is at level {level}: upgrade every \
-         member first, see `pgha-ctl upgrade --check`",
-        Level::V0_2
-    )))
 }
 
 /// Requests a handover, and follows it to completion.
@@ -191,7 +176,6 @@ pub(super) async fn dry_run_handover(
     mut contact: Contact,
     to: Handover,
 ) -> Result<String> {
-    require_operations(&contact, DRY_RUN)?;
     let request = v1::SwitchoverRequest {
         dry_run: true,
         ..handover_request(session, &contact, to)
@@ -221,22 +205,6 @@ fn handover_request(session: &Session, contact: &Contact, to: Handover) -> v1::S
         seen_epoch: contact.status.served_epoch,
         by: caller_name(),
         ..v1::SwitchoverRequest::default()
-    }
-}
-
-/// Builds a failover request that allows data loss.
-pub(super) fn failover_request(
-    session: &Session,
-    contact: &Contact,
-    to: String,
-) -> v1::FailoverRequest {
-    v1::FailoverRequest {
-        to,
-        allow_data_loss: true,
-        timeout_ms: millis(session.timeout),
-        seen_epoch: contact.status.served_epoch,
-        by: caller_name(),
-        ..v1::FailoverRequest::default()
     }
 }
 

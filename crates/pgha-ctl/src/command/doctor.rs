@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(reaches[2].others, ["n2", "n3"]);
         // The members themselves check a member that they could query.
         assert_eq!(check_partitioned(&endpoint, &status, &mut reaches), None);
-        // An older release does not report links.
+        // No member has reported its links.
         assert_eq!(check_partitioned(&endpoint, &status, &mut Vec::new()), None);
     }
 }

@@ -95,7 +95,7 @@ pub(super) async fn next_message<T>(
         message = stream.message() => match message {
             Ok(Some(message)) => return Ok(Received::Message(message)),
             Ok(None) => "the member closed the connection without reporting a result".to_owned(),
-            // Releases before 0.5.0 refuse a drill in this way.
+            // A reason makes the error a refusal, not a lost connection.
             Err(status) if status.metadata().contains_key(pgha_proto::REASON_HEADER) => return Err(change_error(status)),
             Err(status) => format!("lost the connection to the member: {}", status.message()),
         },
@@ -168,7 +168,7 @@ pub(super) async fn until_ended(
     )))
 }
 
-/// Follows the operation that the last request has started. `None` if the cluster records none.
+/// Follows the operation that the last request has started. `None` if it started none.
 pub(super) async fn follow_recorded(session: &Session, limit: Duration) -> Result<Option<Change>> {
     let Some(id) = session.effects.operation() else {
         return Ok(None);

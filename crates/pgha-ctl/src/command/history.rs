@@ -7,7 +7,6 @@ use pgha_proto::v1::HistoryEntry;
 use super::status;
 use crate::error::Result;
 use crate::output;
-use crate::output::human_bytes;
 use crate::session::{Client, Session};
 
 pub(crate) async fn run(session: &Session) -> Result {
@@ -42,8 +41,8 @@ fn text(entries: &[HistoryEntry]) -> String {
             output::cell(entry.previous_primary.as_ref()),
             entry.primary.clone(),
             format_downtime(entry),
-            format_loss(entry),
-            format_cause(entry),
+            entry.loss_text.clone(),
+            entry.cause_text.clone(),
         ]
     };
     let mut text = output::format_table(&headings, entries.iter().map(row));
@@ -57,45 +56,11 @@ fn text(entries: &[HistoryEntry]) -> String {
     text
 }
 
-/// Without a measurement, the duration is a lower bound. Members before 0.4 send only its steps.
+/// Without a measurement, the duration is a lower bound.
 fn format_downtime(entry: &HistoryEntry) -> String {
-    let longest = entry.steps.iter().map(|step| step.ms).max();
-    let least = entry
-        .duration_ms
-        .or(longest)
-        .filter(|_| entry.cause != "formation");
+    let least = entry.duration_ms.filter(|_| entry.cause != "formation");
     let measured = entry.downtime_ms.map(|ms| format!("{ms} ms"));
     output::cell(measured.or_else(|| least.map(|ms| format!("at least {ms} ms"))))
-}
-
-/// Members before 0.4 send only the cause's code.
-pub(super) fn format_cause(entry: &HistoryEntry) -> String {
-    match (entry.cause_text.as_str(), &entry.by) {
-        ("", Some(by)) => format!("{} ({by})", entry.cause),
-        ("", None) => entry.cause.clone(),
-        (text, _) => text.to_owned(),
-    }
-}
-
-/// Members before 0.4 send only the numbers.
-fn format_loss(entry: &HistoryEntry) -> String {
-    if !entry.loss_text.is_empty() {
-        return entry.loss_text.clone();
-    }
-    let Some(bytes) = entry.lost_bytes else {
-        return "-".to_owned();
-    };
-
-    let known = match entry.lost_final {
-        Some(false) => "at least ",
-        _ => "",
-    };
-    let commits = match entry.lost_commits {
-        Some(1) => "1 commit, ".to_owned(),
-        Some(number) => format!("{number} commits, "),
-        None => String::new(),
-    };
-    format!("{commits}{known}{} of WAL", human_bytes(bytes))
 }
 
 pub(crate) async fn explain(session: &Session, epoch: Option<u64>) -> Result {

@@ -6,7 +6,6 @@ mod text;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::Level;
 use pgha_core::major_upgrade::AcceptedDifferences;
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change;
@@ -226,17 +225,6 @@ async fn rehearse(session: &Session, to: u32, args: &PostgresArgs) -> Result {
 
 async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
-    let level = session.contact().await?.status.feature_level;
-    if args.defer_cutover && level < Some(Level::V0_6.0) {
-        let why = "--defer-cutover needs pgha 0.6 on all members: see `pgha-ctl upgrade --check`";
-        return Err(CtlError::Refused(why.to_owned()));
-    }
-    if level < Some(Level::V0_4.0) {
-        note(
-            "warning: pgha 0.3 does not compare the data of the old and new PostgreSQL versions: \
-             upgrade pgha on all members first",
-        );
-    }
     let checks = check(session, to, &args).await?;
     if let Some(refusal) = text::refusal(&checks, args.in_place) {
         return Err(CtlError::Refused(refusal));

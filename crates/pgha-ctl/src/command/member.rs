@@ -90,7 +90,6 @@ async fn remove(
 ) -> Result {
     let permission = Permission::from_flag(yes || dry.dry_run)?;
     let contact = session.contact().await?;
-    change::require_operations(&contact, "`member remove`")?;
     if contact.status.primary.as_ref() == Some(&name) {
         change::warn_before_handover(&contact, None).await;
     }

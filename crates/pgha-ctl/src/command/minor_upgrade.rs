@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             .find(|it| installed(it).is_none())?
             .name;
         Some(format!(
-            "{name} has not reported its PostgreSQL version: it must be up and running pgha 0.4.0 or later"
+            "{name} has not reported its PostgreSQL version: check that pgha is running there"
         ))
     };
     let contact = wait::contact_when(session, session.timeout, unknown).await?;

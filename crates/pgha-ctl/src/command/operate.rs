@@ -187,14 +187,13 @@ async fn await_last_wal(session: &Session, is_stopped: impl Fn(&String) -> bool)
 /// Excludes the member from reads and elections.
 pub(crate) async fn drain(session: &Session, args: DrainArgs) -> Result {
     let contact = session.contact().await?;
-    change::require_operations(&contact, "`drain`")?;
     if contact.status.primary.as_ref() == Some(&args.name) {
         change::warn_before_handover(&contact, None).await;
         Permission::unless_unattended(args.yes || args.dry.dry_run).obtain(&format!(
             "{} is the primary. Switch over to the best replica, then drain it?",
             args.name
         ))?;
-        if contact.records_operations() && !args.dry.dry_run {
+        if !args.dry.dry_run {
             let drained = change::hand_over(
                 session,
                 contact,

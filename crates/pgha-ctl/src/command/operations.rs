@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgha_core::Level;
 use pgha_core::operation::RefusalCode;
 use pgha_proto::v1;
 
@@ -17,16 +16,6 @@ use crate::session::Session;
 
 pub(crate) async fn run(session: &Session, command: Option<OperationsCommand>) -> Result {
     let contact = session.contact().await?;
-    if !contact.records_operations() {
-        return Err(CtlError::RefusedWithReason {
-            reason: RefusalCode::VersionTooOld.as_str().to_owned(),
-            text: format!(
-                "operations are recorded from feature level {}: upgrade every member first, see \
-                 `pgha-ctl upgrade --check`",
-                Level::V0_5
-            ),
-        });
-    }
     if !contact.status.quorum {
         note("warning: this member has no quorum, so its records may be out of date");
     }

@@ -59,9 +59,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     let submitted = contact.client.recover_quorum(request);
     let reply = session.send_once(submitted).await?;
     let id = Recover::operation_id(Generation(reply.generation));
-    session
-        .effects
-        .set_operation(contact.records_operations().then_some(id.0));
+    session.effects.set_operation(Some(id.0));
     let text = format!(
         "{} is restarting as the only member, in generation {}, epoch {}",
         quorum.name, reply.generation, reply.epoch

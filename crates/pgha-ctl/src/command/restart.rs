@@ -1,8 +1,6 @@
 //! `pgha-ctl restart`: restarts PostgreSQL on one member, or on all in a rolling restart that keeps
 //! replicas working.
 
-mod compat;
-
 use pgha_core::Reason;
 use pgha_core::steps::RollingRestart;
 use pgha_proto::v1;
@@ -105,19 +103,15 @@ pub(super) async fn rolling(
         Some(_) => " A switchover is performed before the primary restarts.",
     };
     permission.obtain(&format!("Restart {listed}, one at a time?{primary}"))?;
-    if contact.records_operations() {
-        let request = v1::RollingRestartRequest {
-            by: caller_name(),
-            members: names,
-            in_place: plan.in_place,
-            allow_slot_loss: args.slots.allow_slot_loss,
-            version: version.map(str::to_owned),
-            dry_run: args.dry.dry_run,
-        };
-        run_on_cluster(session, &contact, request, &args.wait).await?;
-    } else {
-        compat::run_steps(session, &plan, args).await?;
-    }
+    let request = v1::RollingRestartRequest {
+        by: caller_name(),
+        members: names,
+        in_place: plan.in_place,
+        allow_slot_loss: args.slots.allow_slot_loss,
+        version: version.map(str::to_owned),
+        dry_run: args.dry.dry_run,
+    };
+    run_on_cluster(session, &contact, request, &args.wait).await?;
     if !args.dry.dry_run {
         return Ok(Some(format!("{listed} restarted")));
     }

@@ -1,21 +1,28 @@
 //! `pgha-ctl restore`: point-in-time recovery (PITR) of the whole cluster.
 
-mod compat;
+use std::time::Duration;
 
 use pgha_proto::json::outcome::Change as Done;
-use pgha_proto::json::status::Member;
+use pgha_proto::json::status::{Member, Status};
+use pgha_proto::v1::order_request::Change;
 use pgha_proto::v1::run_backup_request::What;
 use pgha_proto::v1::{self, Restored};
+use tokio::time::sleep;
 
 use super::backup::{request, run_on_member};
 use super::change::{WAIT_FOR_COMPLETION, print};
-use super::operate::data_names;
-use super::status;
+use super::operate::{data_names, submit};
+use super::{status, wait};
+use crate::cli::DryRun;
 use crate::cli::operate::{RestoreArgs, RestoreCommand};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::Session;
+
+/// A sidecar restarts within this time after it has swapped its data directory.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
     match args.word {
@@ -94,15 +101,17 @@ async fn pending_restore(session: &Session) -> Result<Restored> {
 async fn accept(session: &Session, permission: Permission) -> Result {
     let restored = pending_restore(session).await?;
     let (member, until) = (&restored.member, &restored.until);
+    if restored.is_placed {
+        return Err(CtlError::Refused(format!(
+            "an earlier `restore accept` was interrupted on {member}: run `pgha-ctl restore \
+             cancel`, then restore again"
+        )));
+    }
     permission.obtain(&format!(
         "Switch the cluster to the data restored on {member}, as of {until}? All later changes \
          WILL BE LOST, and the cluster is unavailable until {member} is primary."
     ))?;
-    let contact = session.contact().await?;
-    if contact.records_operations() && !restored.is_placed {
-        return print(session, run_on(session, member, What::Accept).await?);
-    }
-    compat::accept(session, &restored, data_names(&contact)).await
+    print(session, run_on(session, member, What::Accept).await?)
 }
 
 async fn cancel(session: &Session) -> Result {
@@ -110,7 +119,20 @@ async fn cancel(session: &Session) -> Result {
     let discarded = run_on(session, &restored.member, What::GiveUp).await?;
     session.effects.add(&discarded.text);
     if restored.is_placed {
-        compat::start_after_cancel(session, &restored.member).await?;
+        start_after_cancel(session, &restored.member).await?;
     }
     print(session, discarded)
+}
+
+/// Starts the members that an interrupted `restore accept` has stopped.
+async fn start_after_cancel(session: &Session, name: &str) -> Result {
+    sleep(RESTART_DELAY).await;
+    let missing = |status: &Status| {
+        let is_back = status.member(name).is_some_and(status::is_reachable);
+        (!is_back).then(|| format!("{name} is not back yet: run `pgha-ctl start --all` once it is"))
+    };
+    let contact = wait::contact_when(session, RESTART_TIMEOUT, missing).await?;
+    let names = data_names(&contact);
+    let start = Change::Start(v1::Names { names });
+    submit(session, start, DryRun::default()).await.map(drop)
 }

@@ -9,14 +9,14 @@ use pgha_proto::json::status::Status;
 use semver::Version;
 
 use super::member;
-use super::status::{self, is_reachable, version};
+use super::status::{self, is_reachable};
 use super::wait::pending_voter;
 use crate::error::{CtlError, Result};
 use crate::output;
 use crate::session::Session;
 
 pub(crate) async fn run(session: &Session) -> Result {
-    let status = fetch_status(session).await?;
+    let status = status::fetch(session).await?;
     let rollout = plan_rollout(&status, env!("CARGO_PKG_VERSION"));
     session.print(&rollout, |rollout| {
         text(rollout) + &replacement_hints(&status)
@@ -29,26 +29,11 @@ pub(crate) async fn run(session: &Session) -> Result {
     Ok(())
 }
 
-/// Fetches the status from a member that knows the others' versions. Release 0.1.0 does not, and
-/// would keep naming an upgraded member as next, so the members that it lists are queried too.
-async fn fetch_status(session: &Session) -> Result<Status> {
-    let status = status::fetch(session).await?;
-    if status.feature_level.is_some() || !status.quorum {
-        return Ok(status);
-    }
-    let addresses = status.members.iter().filter_map(|m| m.raft.as_deref());
-    let members = addresses.filter_map(|address| address.parse().ok());
-    let members = session.with_endpoints(members.collect());
-    let newer = status::fetch(&members).await.ok();
-    let newer = newer.filter(|newer| newer.quorum && newer.feature_level.is_some());
-    Ok(newer.unwrap_or(status))
-}
-
 fn plan_rollout(status: &Status, own: &str) -> Rollout {
     let members = status.members.iter().map(|member| MemberVersion {
         name: member.name.clone(),
         role: member.role.clone(),
-        version: is_reachable(member).then(|| version(member).to_owned()),
+        version: member.version.clone().filter(|_| is_reachable(member)),
     });
     let members: Vec<MemberVersion> = members.collect();
     let known = members
@@ -122,8 +107,7 @@ fn compare_versions(left: &str, right: &str) -> Ordering {
     }
 }
 
-/// Explains how to replace unreachable members. They cannot be removed until the feature level
-/// rises, which waits for every member.
+/// Explains how to replace unreachable members. The feature level waits for every member.
 fn replacement_hints(status: &Status) -> String {
     let unreachable = status.members.iter().filter(|member| !is_reachable(member));
     let lines = unreachable.map(|member| {
@@ -168,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    fn member(name: &str, role: &str, version: Option<&str>) -> v1::MemberStatus {
+    fn member(name: &str, role: &str, version: &str) -> v1::MemberStatus {
         v1::MemberStatus {
             name: name.to_owned(),
             role: role.to_owned(),
@@ -178,13 +162,13 @@ mod tests {
                 "running"
             }
             .to_owned(),
-            version: version.map(str::to_owned),
+            version: Some(version.to_owned()),
             ..v1::MemberStatus::default()
         }
     }
 
     /// n1 is the primary, and n2 the Raft leader.
-    fn status(versions: [Option<&str>; 3]) -> Status {
+    fn status(versions: [&str; 3]) -> Status {
         let names = ["n1", "n2", "n3"];
         let roles = ["primary", "replica", "replica"];
         let members = names.iter().zip(roles).zip(versions);
@@ -205,14 +189,14 @@ mod tests {
 
     #[test]
     fn replicas_come_first_and_the_primary_last() {
-        let new = Some("0.2.0");
+        let (old, new) = ("0.6.0", "0.7.0");
         for (versions, next) in [
-            ([None, None, None], Some("n3")),
-            ([None, None, new], Some("n2")),
-            ([None, new, new], Some("n1")),
+            ([old, old, old], Some("n3")),
+            ([old, old, new], Some("n2")),
+            ([old, new, new], Some("n1")),
             ([new, new, new], None),
         ] {
-            let rollout = plan_rollout(&status(versions), "0.2.0");
+            let rollout = plan_rollout(&status(versions), new);
             assert_eq!(rollout.next.as_deref(), next, "{versions:?}");
             assert_eq!(rollout.done, next.is_none());
             assert_eq!(rollout.next_is_primary, next == Some("n1"));
@@ -228,7 +212,7 @@ mod tests {
             // would be done.
             (["0.2.0", "0.2.0", "0.2.0-rc1"], "0.2.0-rc2", "0.2.0"),
         ] {
-            let rollout = plan_rollout(&status(versions.map(Some)), own);
+            let rollout = plan_rollout(&status(versions), own);
             let actual = (rollout.target.as_str(), rollout.next.as_deref());
             assert_eq!(actual, (target, Some("n3")));
             assert!(!rollout.done);
@@ -237,21 +221,18 @@ mod tests {
 
     #[test]
     fn a_voter_that_grants_no_lease_yet_blocks_the_rollout() {
-        let mut status = status([None, None, Some("0.2.0")]);
+        let mut status = status(["0.6.0", "0.6.0", "0.7.0"]);
         status.members[2].supports_primary = Some(false);
-        let obstacles = plan_rollout(&status, "0.2.0").obstacles;
+        let obstacles = plan_rollout(&status, "0.7.0").obstacles;
         let is_reported = obstacles[0].starts_with("n3 has just started");
         assert!(is_reported, "{obstacles:?}");
     }
 
     #[test]
     fn a_permanent_non_voter_does_not_block_the_rollout() {
-        let mut status = status([Some("0.3.0"); 3]);
-        status.feature_level = Some(8);
+        let mut status = status(["0.6.0"; 3]);
         for (name, expected) in [("n4", 0), ("n5", 2)] {
-            status
-                .members
-                .push(member(name, "replica", Some("0.3.0")).into());
+            status.members.push(member(name, "replica", "0.6.0").into());
             status.raft.learners.push(name.to_owned());
             assert_eq!(obstacles(&status).len(), expected, "with {name}");
         }
@@ -259,19 +240,18 @@ mod tests {
 
     #[test]
     fn an_unreachable_member_blocks_the_rollout() {
-        let mut status = status([None, None, Some("0.2.0")]);
+        let mut status = status(["0.6.0", "0.6.0", "0.7.0"]);
         status.members[2].state = "unreachable".to_owned();
-        let rollout = plan_rollout(&status, "0.2.0");
+        let rollout = plan_rollout(&status, "0.7.0");
         assert_eq!(rollout.next, None);
         assert_eq!(rollout.obstacles, ["n3 is unreachable"]);
         assert!(text(&rollout).contains("not ready: n3 is unreachable"));
         assert!(!rollout.done);
     }
 
-    /// Otherwise the rollout could never finish, because no member can be removed until it has.
     #[test]
     fn a_lost_host_can_be_replaced() {
-        let mut status = status([None, None, Some("0.2.0")]);
+        let mut status = status(["0.6.0", "0.6.0", "0.7.0"]);
         status.cluster = "main".to_owned();
         for member in &mut status.members {
             member.raft = Some(format!("{}:7400", member.name));

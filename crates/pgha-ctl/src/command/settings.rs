@@ -14,7 +14,6 @@ use pgha_proto::json::outcome::{SettingsChange, SettingsEntry, Trial};
 use pgha_proto::v1;
 use pgha_proto::v1::{ChangedSetting, SettingsReply as Settings};
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use super::events;
 use crate::cli::{ApplyArgs, EditArgs, SetArgs};
@@ -151,8 +150,8 @@ async fn submit(
     session.print(&after, |after| format_result(&before, after, &change))
 }
 
-/// Retries while the member replies that it changed nothing, as release 0.1.0 does when Raft
-/// leadership moves. The version in the request prevents applying the change twice.
+/// Retries while the member replies that it changed nothing, as it does while Raft leadership
+/// keeps moving. The version in the request prevents applying the change twice.
 async fn set_with_retries(
     client: &mut Client,
     request: &v1::SetSettingsRequest,
@@ -377,11 +376,6 @@ async fn validate(
     let reply = timeout(session.timeout, client.try_settings(request)).await;
     match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
         Ok(reply) => Ok(reply.into_inner().restarts),
-        Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
-            "a member is running pgha 0.1.0, which cannot validate settings: upgrade every member \
-             first, see `pgha-ctl upgrade --check`"
-                .to_owned(),
-        )),
         Err(status) => Err(change_error(status)),
     }
 }

@@ -15,8 +15,6 @@ use crate::session::Session;
 
 /// The output mentions the age of an answer that is older than this.
 const STALE_MS_MAX: u64 = 3000;
-/// The version assumed for a member that reports none, like the first release.
-const FIRST_RELEASE: &str = "0.1.0";
 
 pub(crate) async fn run(session: &Session) -> Result {
     session.print(&fetch(session).await?, text)
@@ -251,25 +249,22 @@ fn findings(status: &Status) -> Vec<Finding> {
     found
 }
 
-/// Which versions run, while there are several: `n1 runs 0.1.0, n2 runs 0.2.0`.
+/// Which versions run, while there are several: `n1 runs 0.6.0, n2 runs 0.7.0`.
 pub(super) fn versions(status: &Status) -> Option<String> {
-    let reachable = status.members.iter().filter(|member| is_reachable(member));
-    let runs: Vec<(&str, &str)> = reachable.map(|m| (m.name.as_str(), version(m))).collect();
+    let runs: Vec<(&str, &str)> = (status.members.iter())
+        .filter(|member| is_reachable(member))
+        .filter_map(|member| Some((member.name.as_str(), member.version.as_deref()?)))
+        .collect();
     let differ = runs.iter().any(|(_, version)| *version != runs[0].1);
-    // A member of the first release does not report the others' versions.
     let runs = runs
         .iter()
         .map(|(name, version)| format!("{name} runs {version}"));
     let runs: Vec<String> = runs.collect();
-    (differ && status.feature_level.is_some()).then(|| runs.join(", "))
+    differ.then(|| runs.join(", "))
 }
 
 pub(super) fn is_reachable(member: &Member) -> bool {
     member.state != "unreachable"
-}
-
-pub(super) fn version(member: &Member) -> &str {
-    member.version.as_deref().unwrap_or(FIRST_RELEASE)
 }
 
 /// With synchronous replication, describes what commits wait for and what a failover could lose.

@@ -49,10 +49,7 @@ impl From<v1::StatusReply> for Topology {
     fn from(status: v1::StatusReply) -> Self {
         let mut unplaced = Unplaced::new();
         for mut member in status.members {
-            // A member of an older release reports no upstream, and streams from the primary.
-            let streams = member.state == "streaming";
             let upstream = member.upstream.take();
-            let upstream = upstream.or_else(|| status.primary.clone().filter(|_| streams));
             unplaced.insert(member.name.clone(), (upstream, member.into()));
         }
         let names: Vec<String> = unplaced.keys().cloned().collect();
@@ -189,8 +186,7 @@ mod tests {
             member("n3", "replica", Some("n2")),
             east,
             member("n5", "replica", Some("n3")),
-            // A member of an older release.
-            member("n6", "replica", None),
+            member("n6", "replica", Some("n2")),
         ];
         let wanted = "\
 MEMBER       ROLE     STATE      LAG      SITE

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use pgha_core::Reason;
 use pgha_core::membership::will_add_voters;
-use pgha_core::{Level, Reason};
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 use crate::cli::{Goal, WaitForArgs};
 use crate::error::{CtlError, Result};
@@ -66,8 +65,7 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
 
 /// Fetches a status that reflects all earlier operations, and lists those still in progress.
 async fn fetch_settled_status(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlError> {
-    let contact = session.contact().await?;
-    let mut client = contact.operate_client().await?;
+    let mut client = session.operate_client().await?;
     let request = client.settled(v1::SettledRequest {
         knows_sites: true,
         ..Default::default()
@@ -76,10 +74,6 @@ async fn fetch_settled_status(session: &Session) -> Result<(Status, Vec<v1::Awai
         Ok(Ok(reply)) => {
             let v1::SettledReply { status, awaits } = reply.into_inner();
             Ok((status.unwrap_or_default().into(), awaits))
-        }
-        // A member of an earlier release.
-        Ok(Err(refusal)) if refusal.code() == Code::Unimplemented => {
-            Ok((contact.status.into(), Vec::new()))
         }
         Ok(Err(refusal)) => Err(change_error(refusal)),
         Err(_) => Err(change_error(deadline_exceeded())),
@@ -191,13 +185,11 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
 /// voters odd and the sites balanced.
 pub(super) fn pending_voter(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
-    let level = Level::from_wire(status.feature_level.unwrap_or_default());
     let sites = status
         .members
         .iter()
         .map(|it| it.tags.get("site").map_or("", String::as_str));
-    let gets_votes =
-        level < Level::V0_2 || will_add_voters(level, voters.len(), learners.len(), sites);
+    let gets_votes = will_add_voters(voters.len(), learners.len(), sites);
     let replaces = |name: &&String| voters.contains(name);
     learners.iter().find(|name| gets_votes || replaces(name))
 }
@@ -260,6 +252,7 @@ mod tests {
 
         let well = cluster(well);
         let mut joining = well.clone();
+        joining.raft.voters = vec!["n1".to_owned(), "n2".to_owned()];
         joining.raft.learners = vec!["n3".to_owned()];
         let lacks = unmet_condition(&joining, &args(Goal::Healthy, None)).expect("a known member");
         assert_eq!(lacks.as_deref(), Some("n3 is not a voter yet"));

@@ -117,7 +117,7 @@ async fn the_archive_has_everything_but_secrets() {
         ("journal.txt", "n1 released epoch 1"),
         ("topology.txt", "witness"),
         ("metrics-n1.txt", METRICS),
-        ("contents.txt", "n1 runs 0.2.0"),
+        ("contents.txt", "n1 runs 0.6.0"),
     ] {
         assert!(files[name].contains(word), "{name}: {}", files[name]);
     }

@@ -80,46 +80,15 @@ async fn an_unavailable_member_is_skipped_for_a_query() {
     assert_eq!(result.err, expected);
 }
 
-const NEW: &str = env!("CARGO_PKG_VERSION");
-
-/// n1 runs 0.1.0 and does not know what the others run; `others` is where they answer.
-fn first_release_member(others: &str) -> Fake {
-    let mut fake = named("n1");
-    fake.status.feature_level = None;
-    for member in &mut fake.status.members {
-        member.version = None;
-        let addresses = member.addresses.as_mut().expect("listed");
-        addresses.raft = others.to_owned();
-    }
-    fake
-}
-
-fn mixed_release_member() -> Fake {
+#[tokio::test]
+async fn status_and_doctor_show_differing_versions() {
     let mut fake = named("n2");
-    for member in &mut fake.status.members {
-        member.version = (member.name != "n1").then(|| NEW.to_owned());
-    }
-    fake
-}
-
-/// A 0.1.0 member would keep naming n3, which is already upgraded.
-#[tokio::test]
-async fn the_rollout_check_uses_a_member_that_knows_the_versions() {
-    let old = first_release_member(&mixed_release_member().serve().await);
-    let result = old
-        .run(&["upgrade", "--check", "--output", "json"], 0)
-        .await;
-    assert_eq!(result.json()["next"], "n1", "{result:?}");
-}
-
-#[tokio::test]
-async fn a_member_of_the_first_release_is_asked_last_as_it_knows_no_versions() {
-    let new = mixed_release_member().serve().await;
-    let endpoints = format!("{},{new}", first_release_member(&new).serve().await);
-    let result = run(&endpoints, &["status"], 0).await;
-    let runs = format!("n1 runs 0.1.0, n2 runs {NEW}, n3 runs {NEW}");
-    assert!(result.out.contains(&runs), "{result:?}");
-    let result = run(&endpoints, &["doctor"], 0).await;
+    fake.status.members[2].version = Some("0.7.0".to_owned());
+    let member = fake.serve().await;
+    let result = run(&member, &["status"], 0).await;
+    let runs = "n1 runs 0.6.0, n2 runs 0.6.0, n3 runs 0.7.0";
+    assert!(result.out.contains(runs), "{result:?}");
+    let result = run(&member, &["doctor"], 0).await;
     let warning = format!("warning  versions: {runs}");
     assert!(result.out.contains(&warning), "{result:?}");
 }

@@ -90,17 +90,20 @@ async fn without_a_terminal_and_without_yes_nothing_is_sent() {
     assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
-/// A mixed-version cluster refuses these operations, so the switchover before them would be
-/// pointless.
 #[tokio::test]
-async fn an_unsupported_operation_causes_no_switchover() {
-    let fake = Fake::new();
-    let member = fake.clone().serve().await;
-    for arguments in [&["member", "remove", "n2", "--yes"][..], &["drain", "n2"]] {
-        let result = run(&member, arguments, 1).await;
-        assert!(result.err.contains("upgrade --check"), "{result:?}");
+async fn a_cluster_with_an_old_member_is_refused() {
+    let (mut old, mut first) = (Fake::new(), Fake::new());
+    old.status.members[0].knows_level = Some(10);
+    first.status.feature_level = None;
+    for fake in [old, first] {
+        let member = fake.clone().serve().await;
+        for arguments in [&["member", "remove", "n2", "--yes"][..], &["drain", "n2"]] {
+            let result = run(&member, arguments, 1).await;
+            let why = "pgha on n1 is older than 0.6.0";
+            assert!(result.err.contains(why), "{result:?}");
+        }
+        assert_eq!(fake.requests(), Vec::<String>::new());
     }
-    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 /// A member replies `Unimplemented` to a call that it does not know.
@@ -178,7 +181,6 @@ async fn a_restart_in_place_supports_no_wait_and_dry_run() {
     assert!(result.out.starts_with("submitted"), "{result:?}");
 
     let mut fake = Fake::new();
-    fake.status.feature_level = Some(7);
     fake.change = Change::Refuses("there is no primary to switch from");
     let member = fake.clone().serve().await;
     let dry_run = [&restart[..], &["--dry-run"]].concat();
@@ -288,6 +290,7 @@ async fn a_closed_pipe_is_not_a_failure() {
 async fn wait_succeeds_with_a_warning_if_an_added_member_does_not_join() {
     let mut fake = Fake::new();
     fake.status.admitted = vec!["n4".to_owned()];
-    let err = fake.run(&["wait"], 0).await.err;
+    let member = fake.serve_as_all_members("").await;
+    let err = run(&member, &["wait"], 0).await.err;
     assert!(err.contains("warning: n4 has not joined yet"), "{err}");
 }

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pgha_core::settings::Sizes;
-use pgha_core::{Level, Member, MemberKind, MemberName, Settings};
+use pgha_core::{Member, MemberKind, MemberName, Settings};
 use pgha_data::config::{CheckError, Trial};
 use pgha_node::context::Joined;
 use pgha_proto::v1;
 use pgha_proto::v1::member_client::MemberClient;
-use tonic::Code;
 
 use crate::HealthMonitor;
 
@@ -53,12 +52,7 @@ pub async fn all_members(
         } else {
             let ask = examine_remote(joined, member, changed);
             let answer = tokio::time::timeout(REPLY_TIMEOUT, ask).await;
-            let found = answer.ok().flatten().map(|found| v1::ExamineReply {
-                // Releases before 0.4.0 set it only for changed settings.
-                tried: found.tried || changed.is_none() && state.level < Level::V0_4,
-                ..found
-            });
-            found.unwrap_or_default()
+            answer.ok().flatten().unwrap_or_default()
         };
         (name.clone(), found)
     });
@@ -172,9 +166,7 @@ async fn examine_remote(
     match client.examine(request).await {
         Ok(reply) => Some(reply.into_inner()),
         Err(status) => {
-            if status.code() != Code::Unimplemented {
-                tracing::debug!(%status, "could not get check results from a member");
-            }
+            tracing::debug!(%status, "could not get check results from a member");
             None
         }
     }

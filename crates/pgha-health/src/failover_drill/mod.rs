@@ -64,7 +64,7 @@ impl Readiness for ReadinessService {
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let monitor = Arc::clone(&self.0);
         tokio::spawn(async move {
-            let operation = drill.task.id();
+            let operation = Some(drill.task.id());
             // A caller that does not read must not block the drill.
             let on_progress = |text| {
                 drop(sender.try_send(Ok(v1::RehearseReply {

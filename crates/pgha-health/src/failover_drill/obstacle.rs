@@ -1,7 +1,7 @@
 //! What prevents a failover drill from starting, or from continuing with the next member.
 
+use pgha_core::MemberName;
 use pgha_core::steps::View;
-use pgha_core::{Level, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::rpc::{RefusalCode, Refused};
 
@@ -10,10 +10,6 @@ use super::policy::check_idle;
 /// The member that takes writes.
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     let view = joined.raft.state().borrow().clone();
-    if view.state.level < Level::V0_3 {
-        let text = "some members do not support failover drills: upgrade pgha first; see `pgha-ctl upgrade --check`";
-        return Err(Refused::because(RefusalCode::VersionTooOld, text));
-    }
     let record = view.state.primary().filter(|record| record.opened);
     let none = || {
         Refused::because(

@@ -11,7 +11,7 @@ use pgha_core::drill::{Application, DrillReport, SessionCounts, Switchover};
 use pgha_core::operation::{Obstacle, Outcome};
 use pgha_core::profile::differences;
 use pgha_core::text::single_line;
-use pgha_core::{Epoch, Level, MemberName};
+use pgha_core::{Epoch, MemberName};
 use pgha_guard::clock;
 use pgha_node::context::Joined;
 use pgha_node::operations::primary_change::PrimaryChange;
@@ -247,7 +247,7 @@ impl DrillRun<'_> {
             to: Some(to.to_string()),
             seen_epoch: Some(self.epoch),
             by: "rehearsal".to_owned(),
-            parent: self.task.id(),
+            parent: Some(self.task.id()),
             allow_slot_loss: self.allow_slot_loss,
             timeout_ms: SWITCHOVER_TIMEOUT.as_secs() * 1000,
             ..Default::default()
@@ -288,9 +288,6 @@ impl DrillRun<'_> {
 
     /// Waits for the proxies to restore their sessions and report it, and returns their totals.
     async fn proxy_sessions(&self) -> Option<SessionCounts> {
-        if self.joined.raft.state().borrow().state.level < Level::V0_4 {
-            return None;
-        }
         let (proxies, began) = (&self.monitor.node.session_proxies, clock::now());
         while !proxies.are_restored(began, clock::now()) && clock::now() < began + RESTORE_TIMEOUT {
             sleep(POLL_INTERVAL).await;

@@ -17,7 +17,6 @@ use pgha_raft::Binding;
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
-use super::join::refuse;
 use super::wire::{adopted, formed, member, wire_adopted};
 use super::{Formation, join};
 use crate::peers::{PeerAddresses, Replies};
@@ -114,6 +113,9 @@ impl Formation {
     }
 
     pub(super) async fn bind(&self, request: &v1::FormRequest) -> anyhow::Result<()> {
+        if Level::from_wire(request.level) < Level::OLDEST {
+            bail!("pgha on a member is older than 0.6.0: upgrade every member to 0.6.0 first");
+        }
         let mine = request
             .members
             .iter()
@@ -126,7 +128,6 @@ impl Formation {
                 self.store.store_id()
             );
         }
-        self.require_tag_support(request.level)?;
         let record = FormationRecord {
             members: request
                 .members
@@ -152,19 +153,6 @@ impl Formation {
         if self.store.binding().as_ref() != Some(&binding) {
             self.store.bind(binding).await?;
             self.bound.notify_one();
-        }
-        Ok(())
-    }
-
-    /// Older versions would admit this member without its tags, and might promote it.
-    fn require_tag_support(&self, level: u32) -> anyhow::Result<()> {
-        if !self.config.tags.is_empty() && Level::from_wire(level) < Level::V0_5 {
-            refuse!(
-                VersionTooOld,
-                "{} has tags in its configuration, which pgha before 0.5 ignores: upgrade the other \
-                 members, or remove the tags and set them with `pgha-ctl member set`",
-                self.config.name
-            );
         }
         Ok(())
     }
@@ -263,9 +251,6 @@ impl Formation {
         replies: &Replies,
     ) -> anyhow::Result<()> {
         let answers = || replies.values().flatten();
-        if answers().all(|reply| reply.your_raft_id == 0) {
-            answers().try_for_each(|reply| self.require_tag_support(reply.knows))?;
-        }
         let member = self.as_member();
         let asked = join::request_admission(
             address,

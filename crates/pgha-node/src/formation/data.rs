@@ -2,7 +2,7 @@
 
 use pgha_core::command::Adopted;
 use pgha_core::formation::ExistingData;
-use pgha_core::{Level, Reason, SystemIdentifier};
+use pgha_core::{Reason, SystemIdentifier};
 use pgha_proto::v1;
 
 use super::Formation;
@@ -45,10 +45,7 @@ impl Formation {
     }
 
     fn keep_data(&self) -> anyhow::Result<()> {
-        let level = self.read_record().map(|record| record.level);
-        let kept = self
-            .existing
-            .preserve_config(level.is_some_and(|level| level >= Level::V0_3));
+        let kept = self.existing.preserve_config(self.read_record().is_some());
         kept.map_err(failed)
     }
 

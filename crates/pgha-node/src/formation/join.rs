@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use pgha_config::{MEMBERS_FILE, NAME_FILE, load_members};
-use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason};
+use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason, TooOld};
 use pgha_data::write_atomically;
 use pgha_proto::v1;
 use pgha_raft::Store;
@@ -76,6 +76,10 @@ impl Formation {
                 self.config.cluster
             );
         }
+        for (_, answer) in &answers {
+            let supported = answer.knows.check_member(&answer.name);
+            supported.map_err(Refusal::from)?;
+        }
         let members = answers
             .iter()
             .filter_map(|(seed, answer)| match &answer.storage_state {
@@ -114,17 +118,7 @@ fn refused(seed: &str, error: &anyhow::Error) -> Refusal {
     let refusal = error.downcast_ref::<Refusal>();
     let reason = refusal.map_or(Reason::Forming, |refusal| refusal.reason);
     let text = format!("could not join through {seed}: {error:#}");
-    if reason != Reason::ForeignCluster {
-        return Refusal { reason, text };
-    }
-    // The request used the cluster's own id. Only release 0.1.0 reports a new member as belonging
-    // to another cluster.
-    Refusal {
-        reason: Reason::NotAdmitted,
-        text: format!(
-            "{text}; that member runs pgha 0.1.0, which cannot add members: upgrade every member first"
-        ),
-    }
+    Refusal { reason, text }
 }
 
 /// Builds the admission request.
@@ -205,6 +199,15 @@ impl Refusal {
     }
 }
 
+impl From<TooOld> for Refusal {
+    fn from(too_old: TooOld) -> Self {
+        Self {
+            reason: Reason::VersionTooOld,
+            text: too_old.to_string(),
+        }
+    }
+}
+
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBERS_FILE)
 }
@@ -232,22 +235,5 @@ pub fn save_members(data_dir: &Path, me: &MemberName, state: &ClusterState) {
     }
     if let Err(error) = write_atomically(&path(data_dir), &text) {
         tracing::warn!(%error, "could not save the other members' addresses");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn first_release_cluster_is_not_reported_as_foreign() {
-        let answer = v1::RejoinReply {
-            reason: "n4 is no member of cluster \"main\"".to_owned(),
-            reason_code: Reason::ForeignCluster.code().to_owned(),
-            ..v1::RejoinReply::default()
-        };
-        let Refusal { reason, text } = refused("n1:7400", &Refusal::from_reply(&answer));
-        assert_eq!(reason, Reason::NotAdmitted);
-        assert!(text.ends_with("upgrade every member first"), "{text}");
     }
 }

@@ -58,7 +58,7 @@ impl Formation {
     /// Runs until this member belongs to a cluster.
     pub async fn run(&self, waiting: &watch::Sender<(Reason, String)>) -> anyhow::Result<Outcome> {
         if self.store.has_committed() {
-            let outcome = self.resume().await;
+            let outcome = self.judge_store(&self.await_supported_members(waiting).await);
             self.started
                 .send_replace(matches!(outcome, Outcome::Member(_)));
             return Ok(outcome);
@@ -193,12 +193,31 @@ impl Formation {
         let _ = tokio::time::timeout(POLL_INTERVAL, self.bound.notified()).await;
     }
 
-    /// Decides whether this member can resume with its store. A peer's reply invalidates the store
-    /// if it shows a later generation, a later Raft id for this member, or a later state of the
-    /// same store, whose grants and votes the restored copy lacks.
+    /// Returns the members' replies once none runs a binary that is too old. Raft must not start
+    /// before: this member could raise the feature level, which would stop the old members.
+    async fn await_supported_members(
+        &self,
+        waiting: &watch::Sender<(Reason, String)>,
+    ) -> Vec<v1::HelloReply> {
+        loop {
+            let replies = self.ask_members().await;
+            let mut members = replies.iter().map(hello);
+            match members.try_for_each(|member| member.knows.check_member(&member.name)) {
+                Ok(()) => return replies,
+                Err(too_old) => self.wait(waiting, too_old.into()).await,
+            }
+        }
+    }
+
+    /// Asks the other members whether this member can resume with its store.
     pub async fn resume(&self) -> Outcome {
+        self.judge_store(&self.ask_members().await)
+    }
+
+    /// The replies of the other members of the cluster that the store is bound to.
+    async fn ask_members(&self) -> Vec<v1::HelloReply> {
         let Some(binding) = self.store.binding() else {
-            return Outcome::Member(MemberStartup::default());
+            return Vec::new();
         };
         let mut others: PeerAddresses = binding
             .members
@@ -219,11 +238,20 @@ impl Formation {
             ..v1::HelloRequest::default()
         };
         let replies = ask_peers(&others, &request, RESUME_HELLO_TIMEOUT).await;
-        let replies: Vec<v1::HelloReply> = replies
+        replies
             .into_values()
             .flatten()
             .filter(|reply| reply.cluster_id == binding.cluster_id.0)
-            .collect();
+            .collect()
+    }
+
+    /// A peer's reply invalidates the store if it shows a later generation, a later Raft id for
+    /// this member, or a later state of the same store, whose grants and votes the restored copy
+    /// lacks.
+    fn judge_store(&self, replies: &[v1::HelloReply]) -> Outcome {
+        let Some(binding) = self.store.binding() else {
+            return Outcome::Member(MemberStartup::default());
+        };
         let newest = replies
             .iter()
             .map(|reply| Generation(reply.generation))
@@ -246,7 +274,7 @@ impl Formation {
         {
             return Outcome::Removed(binding.raft_id);
         }
-        if let Some(proof) = self.detect_rollback(&replies) {
+        if let Some(proof) = self.detect_rollback(replies) {
             return Outcome::RolledBack(proof);
         }
         Outcome::Member(MemberStartup {

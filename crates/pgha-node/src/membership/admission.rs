@@ -70,6 +70,7 @@ async fn admit(
     pgha_proto::check_member(&listed)?;
     let name = MemberName(listed.name.clone());
     let supported_level = Level::from_wire(request.knows_level);
+    supported_level.check_member(&name).map_err(Refusal::from)?;
     if supported_level < state.level {
         refuse!(
             VersionTooOld,
@@ -94,21 +95,13 @@ async fn admit(
         // addresses have changed.
         listed.raft_id = known.raft_id.0;
         let now = member(&listed).addresses;
-        if now != known.addresses && state.level >= Level::V0_2 {
+        if now != known.addresses {
             tracing::info!(%name, from = known.addresses.raft, to = now.raft, "member addresses changed");
             let moved = Member {
                 addresses: now,
                 ..known.clone()
             };
-            put_member(
-                joined,
-                state,
-                name,
-                Some(known.raft_id),
-                moved,
-                supported_level,
-            )
-            .await?;
+            put_member(joined, name, Some(known.raft_id), moved, supported_level).await?;
         }
         return Ok((known.raft_id, state.generation));
     }
@@ -129,15 +122,7 @@ async fn admit(
         addresses: new.addresses,
         ..known.clone()
     };
-    put_member(
-        joined,
-        state,
-        name,
-        Some(known.raft_id),
-        member,
-        supported_level,
-    )
-    .await?;
+    put_member(joined, name, Some(known.raft_id), member, supported_level).await?;
     Ok((raft_id, state.generation))
 }
 
@@ -179,7 +164,7 @@ async fn admit_new_member(
     }
     let raft_id = next_id(joined, state);
     listed.raft_id = raft_id.0;
-    put_member(joined, state, name, None, member(&listed), supported_level).await?;
+    put_member(joined, name, None, member(&listed), supported_level).await?;
     Ok((raft_id, state.generation))
 }
 
@@ -187,21 +172,14 @@ async fn admit_new_member(
 fn check_expected(state: &ClusterState, name: &MemberName, is_found: bool) -> anyhow::Result<()> {
     let removed = state.removed.iter().find(|removed| removed.name == *name);
     let may_return = removed.map_or(is_found, |removed| removed.may_return);
-    let (reason, what, hint) = match removed {
-        // Members of release 0.1.0 cannot read the entry that lets it join. It would cut them off,
-        // and stop a primary among them.
-        _ if state.level < Level::V0_2 => (
-            Reason::NotAdmitted,
-            "it is new, and some members run a pgha version that cannot add members",
-            "upgrade them (`pgha-ctl upgrade --check` shows which is next), then ",
-        ),
+    let (reason, what) = match removed {
         _ if may_return || state.admitted.contains(name) => return Ok(()),
-        Some(_) => (Reason::Removed, "an operator removed it", ""),
-        None => (Reason::NotAdmitted, "it has not been added yet", ""),
+        Some(_) => (Reason::Removed, "an operator removed it"),
+        None => (Reason::NotAdmitted, "it has not been added yet"),
     };
     let names: Vec<&str> = state.members.keys().map(MemberName::as_str).collect();
     let text = format!(
-        "{name} is not a member of cluster {:?} ({}): {what}; to let it join, {hint}run `pgha-ctl \
+        "{name} is not a member of cluster {:?} ({}): {what}; to let it join, run `pgha-ctl \
          member add {name}` on an existing member ({})",
         state.cluster,
         state.cluster_id,
@@ -225,7 +203,6 @@ async fn is_discovered(context: &Context, address: &str) -> bool {
 
 async fn put_member(
     joined: &Joined,
-    state: &ClusterState,
     name: MemberName,
     replaces: Option<RaftId>,
     member: Member,
@@ -235,9 +212,7 @@ async fn put_member(
         name,
         replaces,
         member,
-        // Capped at the cluster's level: at the first level the field is not written, as release
-        // 0.1.0 does not know it.
-        knows: supported_level.min(state.level),
+        knows: supported_level,
     };
     joined.raft.propose(command, PROPOSE_TIMEOUT).await??;
     Ok(())
@@ -352,13 +327,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_new_member_is_admitted_below_the_required_level() {
+    fn a_new_member_must_be_added_or_discovered() {
         let name = MemberName("n4".to_owned());
         let mut state = ClusterState::default();
-        let refused =
-            check_expected(&state, &name, true).expect_err("members of 0.1.0 could not read it");
-        assert!(refused.to_string().contains("upgrade --check"), "{refused}");
-        state.level = Level::V0_2;
         assert!(check_expected(&state, &name, true).is_ok());
         assert!(check_expected(&state, &name, false).is_err());
         state.admitted.insert(name.clone());

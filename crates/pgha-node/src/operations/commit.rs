@@ -19,11 +19,25 @@ const BRIEF_KINDS: [&str; 4] = ["stop", "start", "demote_cluster", "promote_clus
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for the Raft leader to answer, beyond that for its proposal.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether all members support records of operations.
-pub fn are_recorded(joined: &Joined) -> bool {
-    joined.raft.state().borrow().state.level >= Level::V0_5
+/// Refuses a change while the cluster is below [`Level::OLDEST`], where it would be applied by the
+/// rules of an old release. Waits briefly, because the Raft leader raises the level first.
+pub async fn check_level(joined: &Joined) -> Result<(), Status> {
+    let mut state = joined.raft.state();
+    let raised = state.wait_for(|view| view.state.level >= Level::OLDEST);
+    let _ = timeout(LEVEL_TIMEOUT, raised).await;
+    let level = state.borrow().state.level;
+    if level >= Level::OLDEST {
+        return Ok(());
+    }
+    let text = format!(
+        "the cluster is at feature level {level}, but changes need level {}: start a majority of \
+         the voters with this version of pgha, and see `pgha-ctl status`",
+        Level::OLDEST
+    );
+    Err(Refused::because(RefusalCode::VersionTooOld, text).into())
 }
 
 /// The record of an operation that consists of one change.
@@ -40,20 +54,16 @@ pub fn record_of(joined: &Joined, state: &ClusterState, by: &str, change: &Chang
 
 /// Commits an update on the Raft leader.
 pub async fn propose(joined: &Joined, update: Update) -> Result<(), Status> {
-    let level = joined.raft.state().borrow().state.level;
-    let command = update.into_command(level);
-    let command = command
-        .ok_or_else(|| Status::unavailable("the feature level is being raised: try again"))?;
-    propose_command(joined, command).await
+    propose_command(joined, Command::Track(Box::new(update))).await
 }
 
 /// Commits a change without a record on the Raft leader.
 pub async fn propose_change(joined: &Joined, change: Operation) -> Result<(), Status> {
-    let level = joined.raft.state().borrow().state.level;
-    propose_command(joined, change.into_command(level)).await
+    propose_command(joined, Command::Operation(change)).await
 }
 
 async fn propose_command(joined: &Joined, command: Command) -> Result<(), Status> {
+    check_level(joined).await?;
     match joined.raft.propose(command, PROPOSE_TIMEOUT).await {
         Ok(Ok(()) | Err(Refusal::Unchanged)) => Ok(()),
         Ok(Err(Refusal::Conflict(text))) => {
@@ -74,6 +84,8 @@ pub async fn commit(node: &Node, update: &Update) -> Result<(), Status> {
             propose(node.require_joined()?, update.clone()).await?;
             return Ok(Response::new(v1::Nothing {}));
         };
+        // The Raft leader may run 0.6.0, which does not check.
+        check_level(node.require_joined()?).await?;
         let request = v1::TrackRequest {
             identity: None,
             update: serde_json::to_string(update).unwrap_or_default(),
@@ -93,11 +105,6 @@ pub async fn commit(node: &Node, update: &Update) -> Result<(), Status> {
 /// Commits a change that pgha makes itself, from any member.
 pub async fn commit_own(node: &Node, change: Change) -> Result<(), Status> {
     let joined = node.require_joined()?;
-    if !are_recorded(joined) {
-        return Err(Status::unavailable(
-            "not all members run pgha 0.5.0 or later",
-        ));
-    }
     let view = joined.raft.state().borrow().clone();
     let record = record_of(joined, &view.state, "pgha", &change);
     commit(node, &Update::start(record, Some(change))).await
@@ -192,8 +199,7 @@ pub async fn end(node: &Arc<Node>, record: &Record, outcome: Outcome) {
 pub async fn refuse(node: &Node, record: &Record, mut status: Status) -> Status {
     // The request is repeated after `Unavailable`.
     let is_final = !is_outcome_unknown(&status) && status.code() != Code::Unavailable;
-    let can_record =
-        |joined: &Joined| are_recorded(joined) && joined.raft.role().borrow().quorum_fresh;
+    let can_record = |joined: &Joined| joined.raft.role().borrow().quorum_fresh;
     if !is_final
         || has_reason(&status, RefusalCode::NoQuorum)
         || !node.joined().is_some_and(can_record)
@@ -224,12 +230,10 @@ pub fn as_refusal(status: &Status) -> Outcome {
     }
 }
 
-/// A reply that names its operation, if that is recorded.
-pub fn reply<T>(record: Option<&Record>, reply: T) -> Response<T> {
+/// A reply that names its operation.
+pub fn reply<T>(record: &Record, reply: T) -> Response<T> {
     let mut response = Response::new(reply);
-    if let Some(record) = record {
-        add_id(response.metadata_mut(), record);
-    }
+    add_id(response.metadata_mut(), record);
     response
 }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use pgha_core::command::Revoke;
 use pgha_core::journal::{Cause, TimedStep};
 use pgha_core::operation::{Change, Record, Update};
-use pgha_core::{ClusterState, Level, MemberName, Mono};
+use pgha_core::{ClusterState, MemberName, Mono};
 use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tonic::Status;
 
 use super::follow::follow;
-use super::{commit, requested, unrecorded};
+use super::{commit, requested};
 use crate::context::{Joined, Node, wall_clock};
 use crate::rpc::progress::{ProgressSender, send_accepted, send_outcome};
 use crate::rpc::{RefusalCode, Refused};
@@ -52,8 +52,8 @@ pub(super) async fn switch_over(
         }
     };
     commit::check_conflict(joined, &record).await?;
-    // In a restart the primary is its own successor. Release 0.1.0 would wait for such a replica.
-    if !request.restart || state.level < Level::V0_2 {
+    // In a restart the primary is its own successor.
+    if !request.restart {
         // Replicas report their position only once a second, so one may have caught up already.
         while let Err(refused) = check_successor(joined, state, &request, target.as_ref()) {
             if clock::now() >= arrived + REPORT_TIMEOUT {
@@ -179,13 +179,6 @@ async fn run(
     sender: &ProgressSender,
 ) -> Result<(), Status> {
     let joined = node.require_joined()?;
-    if !commit::are_recorded(joined) {
-        if change.is_some() {
-            commit::propose(joined, Update::start(record.clone(), change)).await?;
-        }
-        send_accepted(sender, None, accepted);
-        return unrecorded::run(node, record, limit, sender).await.map(drop);
-    }
     let started = commit::propose(joined, Update::start(record.clone(), change)).await;
     started.map_err(|status| commit::name_if_unknown(status, &record))?;
     send_accepted(sender, Some(record.id.to_string()), accepted);

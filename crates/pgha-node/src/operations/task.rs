@@ -24,7 +24,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Task {
     node: Arc<Node>,
     record: Record,
-    is_recorded: bool,
     /// The start may be in the Raft log, so that the Raft leader can end the task too.
     is_watched: bool,
 }
@@ -48,42 +47,33 @@ impl Task {
             nonce: node.nonce,
             is_cancelable: cancelable == Cancelable::Yes,
         }];
-        let is_recorded = commit::are_recorded(node.require_joined()?);
-        let started = match is_recorded {
-            true => Some(commit::start(node, &record).await),
-            false => None,
-        };
-        let is_watched = started
-            .as_ref()
-            .is_some_and(|it| it.as_ref().err().is_none_or(is_outcome_unknown));
+        let started = commit::start(node, &record).await;
+        let is_watched = started.as_ref().err().is_none_or(is_outcome_unknown);
         let task = Self {
             node: Arc::clone(node),
             record,
-            is_recorded,
             is_watched,
         };
         let record = &task.record;
         match started {
-            Some(Err(status)) if has_reason(&status, RefusalCode::Conflict) => {
+            Err(status) if has_reason(&status, RefusalCode::Conflict) => {
                 return Err(commit::refuse(node, record, status).await);
             }
-            Some(Err(status)) if !record.locks.is_empty() => {
+            Err(status) if !record.locks.is_empty() => {
                 // The start may have been committed nevertheless.
                 commit::end(node, record, commit::as_refusal(&status)).await;
                 return Err(status);
             }
-            None | Some(Err(_)) if record.locks.is_empty() => {
-                local_operations::record_start(node, record).await;
-            }
-            _ => {}
+            Err(_) => local_operations::record_start(node, record).await,
+            Ok(()) => {}
         }
         tracing::info!(by = record.by, operation = %record.id, "operator command: {}", record.title);
         Ok(task)
     }
 
     /// The id that clients can follow.
-    pub fn id(&self) -> Option<String> {
-        self.is_recorded.then(|| self.record.id.to_string())
+    pub fn id(&self) -> String {
+        self.record.id.to_string()
     }
 
     /// Why the work should stop.
@@ -119,9 +109,7 @@ impl Task {
         let (id, name) = (&self.record.id, &self.node.config.name);
         let mut state = self.node.require_joined()?.raft.state();
         let outcome = reported_outcome(&state.borrow().state, name, outcome);
-        if self.is_recorded {
-            commit::end(&self.node, &self.record, outcome.clone()).await;
-        }
+        commit::end(&self.node, &self.record, outcome.clone()).await;
         let recorded = state.wait_for(|it| !self.is_watched || is_final(&it.state, id, &outcome));
         if matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
             return Ok(outcome);
@@ -133,7 +121,7 @@ impl Task {
 
     /// A reply that names this operation.
     pub fn reply<T>(&self, reply: T) -> Response<T> {
-        commit::reply(self.is_recorded.then_some(&self.record), reply)
+        commit::reply(&self.record, reply)
     }
 
     /// Runs `work`, which is dropped if the task is canceled. Records the outcome, then sends it.
@@ -142,13 +130,17 @@ impl Task {
         sender: &ProgressSender,
         work: impl Future<Output = impl Into<Outcome>>,
     ) -> Outcome {
-        send_accepted(sender, self.id(), format!("{} started", self.record.title));
+        send_accepted(
+            sender,
+            Some(self.id()),
+            format!("{} started", self.record.title),
+        );
         let outcome = tokio::select! {
             result = work => result.into(),
             Some(outcome) = self.wait_for_stop() => outcome,
         };
         match self.finish(&outcome).await {
-            Ok(reported) => send_result(sender, self.id(), reported, None).await,
+            Ok(reported) => send_result(sender, Some(self.id()), reported, None).await,
             Err(why) => send_outcome(sender, Kind::TimedOut, why.message().to_owned()).await,
         }
         outcome

@@ -1,5 +1,5 @@
-//! Runs an operation in this process where the cluster cannot record it: during an upgrade from a
-//! release without records, or without a quorum. The steps and their evidence are the same.
+//! Runs an operation in this process while there is no quorum to record it. The steps and their
+//! evidence are the same.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::rpc::progress::{ProgressSender, send_result};
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs the operation to its end, even if the client leaves. A step may concern only this member's
-/// PostgreSQL or, on the Raft leader, the primary. An error is that of a proposal.
+/// PostgreSQL. An error is that of a proposal.
 pub async fn run(
     node: &Node,
     mut record: Record,

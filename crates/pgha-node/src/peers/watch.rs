@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pgha_core::decide::ReceivedReport;
 use pgha_core::downtime::SendTime;
 use pgha_core::report::MemberReport;
-use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId};
+use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId, TooOld};
 use pgha_guard::clock;
 use pgha_proto::{Parties, v1};
 use pgha_raft::RaftNode;
@@ -223,6 +223,7 @@ impl Watch {
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} responded: {}", status.message()));
+        let answer = answer.or_else(|| error.downcast_ref::<TooOld>().map(ToString::to_string));
         let answer = require_secret::last_auth_error(address)
             .map_or(answer, |why| Some(format!("{address}: {why}")));
         self.table.lock().peer(&self.name).last_error = answer;
@@ -269,6 +270,7 @@ impl Target {
             bail!("received a report from {}, expected {name}", update.name);
         }
         self.check_identity(update.raft_id, &update.store_id)?;
+        update.knows.check_member(name)?;
         Ok(Some(update))
     }
 
@@ -287,7 +289,7 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use pgha_core::report::{MemberState, Role};
-    use pgha_core::{Addresses, Epoch, Member, MemberKind};
+    use pgha_core::{Addresses, Epoch, Level, Member, MemberKind};
     use proptest::prelude::*;
     use proptest::sample::{Index, select};
 
@@ -309,7 +311,7 @@ mod tests {
             from_store: store.into(),
             to: RaftId(1),
             to_store: None,
-            level: pgha_core::Level::V0_1,
+            level: Level::KNOWN,
         }
     }
 
@@ -389,6 +391,16 @@ mod tests {
         ] {
             assert!(take(&asked, &other).is_err());
         }
+    }
+
+    #[test]
+    fn report_from_an_old_binary_is_refused() {
+        let mut report = report_of("n2", 2, "s2");
+        let mut old: MemberReport = serde_json::from_slice(&report.report_json).unwrap();
+        old.knows = Level::V0_5;
+        report.report_json = serde_json::to_vec(&old).unwrap();
+        let refused = target().parse_report(&"n2".into(), &parties(2, "s2"), &report);
+        assert!(refused.unwrap_err().is::<TooOld>());
     }
 
     proptest! {

@@ -64,7 +64,7 @@ pub struct Event {
     /// The index in the cluster's log, higher for later operations. Maintenance on one member has
     /// the index of the preceding entry.
     pub index: u64,
-    /// The kind of operation. Null if the answering member runs an earlier version.
+    /// The kind of operation.
     pub kind: Option<String>,
     /// The affected member, if any.
     pub member: Option<String>,

@@ -49,8 +49,7 @@ pub struct Status {
     pub detail: Option<String>,
     /// The member that answers.
     pub answered_by: String,
-    /// The feature level that every member's binary supports. Null if the answering member runs
-    /// release 0.1.0.
+    /// The feature level that every member's binary supports. Null before there is a cluster.
     pub feature_level: Option<u32>,
     /// When the pause expires, in seconds since 1970.
     pub pause_ends: Option<u64>,
@@ -116,14 +115,13 @@ pub struct Member {
     pub tags: BTreeMap<String, String>,
     /// The progress of a job, or the last error: a sentence.
     pub detail: Option<String>,
-    /// Its pgha version. Null if it does not answer, or runs release 0.1.0.
+    /// Its pgha version. Null if it does not answer.
     pub version: Option<String>,
     /// Whether the member, as a voter, supports the primary.
     pub supports_primary: Option<bool>,
     /// PostgreSQL parameters that wait for a restart there.
     pub restart_pending: Vec<String>,
-    /// The running and configured values of parameters that wait for a restart. Empty for release
-    /// 0.1.0.
+    /// The running and configured values of parameters that wait for a restart.
     pub restart_values: BTreeMap<String, v1::WaitingValue>,
     /// PostgreSQL parameters from its own configuration, which override the cluster's. Commands are
     /// redacted.
@@ -213,7 +211,7 @@ impl From<v1::MemberStatus> for Member {
             troubles: member.troubles,
             restart_values: member.restart_values,
             own_parameters: member.own_parameters,
-            // A member of an earlier release sends no facts.
+            // An unreachable member has no facts.
             facts: serde_json::from_str(&member.facts).unwrap_or_default(),
         }
     }

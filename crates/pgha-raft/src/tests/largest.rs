@@ -122,9 +122,7 @@ proptest! {
         // As a member is asked whether its PostgreSQL would start with them.
         prop_assert!(serde_json::to_vec(&first).unwrap().len() < MESSAGE_BYTES_MAX);
         let second = settings(&Settings::default(), fills[1]);
-        let Ok(Command::ChangeSettings(change)) = first.change_to(&second, Level::KNOWN) else {
-            panic!("not a change");
-        };
+        let change = first.change_to(&second, Level::KNOWN).unwrap();
         commit(&mut state, operation(Change::Settings(Box::new(change))));
         prop_assert!(state.settings.values() == second.values());
         assert_snapshot_fits(&state);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use pgha_config::Config;
 use pgha_core::membership::may_leave;
-use pgha_core::{Addresses, ClusterState, Level, Member, MemberKind, RaftId};
+use pgha_core::{Member, MemberKind, RaftId};
 use pgha_node::context::Context;
 use pgha_node::formation::Outcome;
 use pgha_node::membership::admission;
@@ -68,13 +68,10 @@ pub(super) async fn wait_for_mismatch(
         }
         let own = known.members.iter().find(|(_, m)| m.raft_id == raft_id);
         if let Some((name, member)) = own {
-            let is_moved = member.addresses != config.addresses();
-            let unsupported =
-                || unsupported_address_change(&known, config, member).filter(|_| is_moved);
-            if let Some(what) = kind_mismatch(config, member).or_else(unsupported) {
+            if let Some(what) = kind_mismatch(config, member) {
                 return format!("{name} is registered in the cluster with {what}");
             }
-            if is_moved {
+            if member.addresses != config.addresses() {
                 admission::announce_addresses(context, &known).await;
             }
         }
@@ -82,23 +79,6 @@ pub(super) async fn wait_for_mismatch(
             return std::future::pending().await;
         }
     }
-}
-
-/// Returns an error message if the feature level is too low to change a member's addresses.
-fn unsupported_address_change(
-    state: &ClusterState,
-    config: &Config,
-    known: &Member,
-) -> Option<String> {
-    let changed = changed_addresses(&known.addresses, &config.addresses());
-    (state.level < Level::V0_2).then(|| {
-        format!(
-            "different addresses: {}. Start it with the previous addresses or, to rejoin with the \
-             new ones, first move {} aside while the other members are running",
-            changed.join(", "),
-            config.raft_dir().display()
-        )
-    })
 }
 
 fn kind_mismatch(config: &Config, known: &Member) -> Option<String> {
@@ -109,20 +89,4 @@ fn kind_mismatch(config: &Config, known: &Member) -> Option<String> {
             config.witness
         )
     })
-}
-
-fn changed_addresses(known: &Addresses, now: &Addresses) -> Vec<String> {
-    let read_write = (&known.proxy_read_write, &now.proxy_read_write);
-    let read_only = (&known.proxy_read_only, &now.proxy_read_only);
-    [
-        ("gRPC", (&known.raft, &now.raft)),
-        ("PostgreSQL", (&known.postgres, &now.postgres)),
-        ("HTTP", (&known.http, &now.http)),
-        ("read-write port", read_write),
-        ("read-only port", read_only),
-    ]
-    .into_iter()
-    .filter(|(_, (known, now))| known != now)
-    .map(|(what, (known, now))| format!("{what} {known} (now configured as {now})"))
-    .collect()
 }

@@ -23,11 +23,10 @@ pub(super) fn initial_settings(
     let mut settings = config.initial.clone();
     let is_wanted = |(key, _): &(&str, &str)| match *key {
         // An adopted server keeps its current sizes.
-        "sizes" => level >= Level::V0_3 && !is_adopted && knows_its_memory(),
-        "proxy.client_addresses" => level >= Level::V0_3,
+        "sizes" => !is_adopted && knows_its_memory(),
         "implicit_reject" => level >= Level::V0_7,
-        SYNC_MODE => level >= Level::V0_5 && !config.is_patroni,
-        _ => level >= Level::V0_5,
+        SYNC_MODE => !config.is_patroni,
+        _ => true,
     };
     let defaults = NEW_CLUSTER_DEFAULTS.into_iter().filter(is_wanted);
     let (mut adopted, mut restored) = (Vec::new(), Vec::new());
@@ -56,7 +55,7 @@ pub(super) fn initial_settings(
         }
     }
     if !config.initial_keys.contains(SYNC_MODE) && settings.sync_mode != SyncMode::Async {
-        settings.sync_by_default = level >= Level::V0_5;
+        settings.sync_by_default = true;
         // Commits would wait for replicas that are still being cloned.
         if settings.sync_mode == SyncMode::Strict && level >= Level::V0_7 {
             (settings.sync_mode, settings.returns_to_strict) = (SyncMode::Sync, true);

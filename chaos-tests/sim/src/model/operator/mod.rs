@@ -179,14 +179,9 @@ impl World {
         // Another change may have been committed first.
         state.settings.version -= u64::from(self.chance(20)).min(state.settings.version);
         let changed = state.settings.changed(&set, &[]).ok()?;
-        let command = state.settings.change_to(&changed, state.level).ok()?;
+        let change = state.settings.change_to(&changed, state.level).ok()?;
         self.count("settings resolved");
-        Some(match command {
-            Command::ChangeSettings(change) => {
-                operation_command(Change::Settings(Box::new(change)))
-            }
-            other => other,
-        })
+        Some(operation_command(Change::Settings(Box::new(change))))
     }
 }
 

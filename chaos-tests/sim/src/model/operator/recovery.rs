@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pgha_core::MemberKind;
 use pgha_core::decide::JobDone;
 use pgha_core::discarded::DiscardedWal;
 use pgha_core::journal::Restore;
 use pgha_core::lineage::WalRange;
 use pgha_core::operation::{Change, Update};
-use pgha_core::{Command, MemberKind};
 use rand::RngExt;
 
 use super::records::track;
@@ -41,13 +41,9 @@ impl World {
     pub(super) fn divergence_setting(&self, value: &str) -> Option<Change> {
         let set = BTreeMap::from([("on_divergence".to_owned(), value.to_owned())]);
         let settings = &self.truth.settings;
-        match settings
-            .change_to(&settings.changed(&set, &[]).ok()?, self.truth.level)
-            .ok()?
-        {
-            Command::ChangeSettings(change) => Some(Change::Settings(Box::new(change))),
-            _ => None,
-        }
+        let changed = settings.changed(&set, &[]).ok()?;
+        let change = settings.change_to(&changed, self.truth.level).ok()?;
+        Some(Change::Settings(Box::new(change)))
     }
 
     /// The primary's data as of a random commit.

@@ -62,7 +62,7 @@ pub(super) fn collect_findings(status: &Status, checks: Option<&CheckSummary>) -
     }
     all.extend(status.notices.iter().map(|text| warning(&[], text, "")));
     let found = checks.into_iter().flat_map(|checks| &checks.findings);
-    // Members of earlier releases report backup problems only to `doctor`, newer ones in both ways.
+    // `doctor` repeats the problems that the status already has.
     let is_live = |text: &str| {
         let mut live = status.members.iter().flat_map(|member| &member.troubles);
         live.any(|finding| finding.text == text)

@@ -8,7 +8,7 @@ pub(super) mod source_rules;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::{Epoch, Level, MemberName, redact};
+use pgha_core::{Epoch, MemberName, redact};
 use pgha_health::doctor;
 use pgha_node::access::Sender;
 use pgha_node::context::Context;
@@ -51,6 +51,7 @@ impl AdminService {
             let _ = tokio::time::timeout(APPLY_TIMEOUT, applied).await;
             return Ok(reply);
         }
+        commit::check_level(joined).await?;
         let state = settings::current(joined, request.expected_version).await?;
         let server = self.context.node.server.as_deref();
         let changed = settings::resolve(server, &state, &request).await?;
@@ -70,8 +71,7 @@ impl AdminService {
         if !request.no_wait {
             settings::wait_for_pending_restarts(joined, &restarts).await;
         }
-        let recorded = record.as_ref().filter(|_| state.level >= Level::V0_5);
-        Ok(commit::reply(recorded, settings::settings(joined)))
+        Ok(commit::reply(&record, settings::settings(joined)))
     }
 }
 

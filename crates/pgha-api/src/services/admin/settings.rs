@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pgha_core::operation::{Change, Record, Update};
 use pgha_core::settings::{KEYS, MEMBER_PREFIX, PARAMETER_PREFIX};
-use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
+use pgha_core::{ClusterState, Command, MemberName, Refusal, Settings};
 use pgha_guard::clock;
 use pgha_health::HealthMonitor;
 use pgha_health::doctor::examine;
@@ -56,22 +56,14 @@ pub(super) fn command(
     state: &ClusterState,
     changed: &Settings,
     by: &str,
-) -> Result<(Command, Option<Record>), Status> {
-    let command = state.settings.change_to(changed, state.level);
-    let (command, record) = match command.map_err(refused)? {
-        Command::ChangeSettings(change) if state.level >= Level::V0_2 => {
-            let version = change.expected_version + 1;
-            let change = Change::Settings(Box::new(change));
-            // The event has the values.
-            let record = requested(by).record("settings", &format!("settings version {version}"));
-            let command = Update::start(record.clone(), Some(change)).into_command(state.level);
-            (
-                command.ok_or_else(|| Status::internal("the change is empty"))?,
-                Some(record),
-            )
-        }
-        older => (older, None),
-    };
+) -> Result<(Command, Record), Status> {
+    let change = state.settings.change_to(changed, state.level);
+    let change = change.map_err(refused)?;
+    let version = change.expected_version + 1;
+    // The event has the values.
+    let record = requested(by).record("settings", &format!("settings version {version}"));
+    let change = Change::Settings(Box::new(change));
+    let command = Command::Track(Box::new(Update::start(record.clone(), Some(change))));
     if let Err(error) = command.clone().into_entries(state.level) {
         return Err(refused(format!(
             "settings not changed: {error}; split it into smaller changes, or upgrade all members"

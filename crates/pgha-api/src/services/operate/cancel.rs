@@ -38,7 +38,7 @@ pub(super) async fn cancel(node: &Node, id: &OperationId, by: &str) -> RpcResult
     };
     commit::commit(node, &update).await?;
     Ok(commit::reply(
-        Some(record),
+        record,
         v1::OrderReply {
             text: format!("canceling {name}"),
         },

@@ -125,16 +125,12 @@ async fn start(joined: &Joined, wanted: Wanted, by: &str) -> RpcResult<v1::Order
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
-    let recorded = commit::are_recorded(joined).then_some(&record);
     let started = commit::propose(joined, Update::start(record.clone(), Some(change))).await;
-    started.map_err(|status| match recorded {
-        Some(record) => commit::name_if_unknown(status, record),
-        None => status,
-    })?;
+    started.map_err(|status| commit::name_if_unknown(status, &record))?;
     if let Some((name, id)) = removed {
         wait_for_vote_removal(joined, &name, id).await?;
     }
-    Ok(commit::reply(recorded, v1::OrderReply { text }))
+    Ok(commit::reply(&record, v1::OrderReply { text }))
 }
 
 /// In strict synchronous mode, refuses a change that would leave too few standbys and so block all
@@ -259,11 +255,6 @@ fn retag(
     let name = known_member(state, name)?;
     let mut member = state.members.get(&name).cloned().ok_or("unknown")?;
     set(&mut member)?;
-    if member.tags.no_sync && !state.supports_synchronous() {
-        return Err(
-            "some members do not support the no_sync tag: upgrade pgha on all members first".into(),
-        );
-    }
     if let Some(source) = &member.tags.clone_from {
         if *source == name {
             return Err(

@@ -192,34 +192,29 @@ async fn start_steps(
     sender: ProgressSender,
 ) -> Result<(), Status> {
     let (node, accepted) = (Arc::clone(node), format!("{} started", record.title));
-    let are_recorded = commit::are_recorded(node.require_joined()?);
-    if are_recorded {
-        match commit::start(&node, &record).await {
-            Ok(()) => {
-                send_accepted(&sender, Some(record.id.to_string()), accepted);
-                tokio::spawn(async move {
-                    if let Some(joined) = node.joined() {
-                        follow(joined, &record.id, limit, &sender).await;
-                    }
-                });
-                return Ok(());
-            }
-            Err(status) if what == What::Restart && has_reason(&status, RefusalCode::NoQuorum) => {
-                // There is no primary to stream from.
-                record.steps.pop();
-                record
-                    .steps
-                    .push(Step::AwaitRunning(node.config.name.clone()));
-            }
-            Err(status) => return Err(commit::refuse(&node, &record, status).await),
+    match commit::start(&node, &record).await {
+        Ok(()) => {
+            send_accepted(&sender, Some(record.id.to_string()), accepted);
+            tokio::spawn(async move {
+                if let Some(joined) = node.joined() {
+                    follow(joined, &record.id, limit, &sender).await;
+                }
+            });
+            return Ok(());
         }
+        Err(status) if what == What::Restart && has_reason(&status, RefusalCode::NoQuorum) => {
+            // There is no primary to stream from.
+            record.steps.pop();
+            record
+                .steps
+                .push(Step::AwaitRunning(node.config.name.clone()));
+        }
+        Err(status) => return Err(commit::refuse(&node, &record, status).await),
     }
     local_operations::record_start(&node, &record).await;
     send_accepted(&sender, None, accepted);
     tokio::spawn(async move {
-        if let Ok(outcome) = unrecorded::run(&node, record.clone(), limit, &sender).await
-            && are_recorded
-        {
+        if let Ok(outcome) = unrecorded::run(&node, record.clone(), limit, &sender).await {
             commit::end(&node, &record, outcome).await;
         }
     });

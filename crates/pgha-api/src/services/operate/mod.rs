@@ -14,9 +14,8 @@ mod standby_cluster;
 use std::sync::Arc;
 
 use pgha_core::decide::unsettled_replication;
-use pgha_core::membership::will_add_voters;
 use pgha_core::operation::Step;
-use pgha_core::{ClusterState, Level, MemberName};
+use pgha_core::{ClusterState, MemberName};
 use pgha_node::access::{self, Sender};
 use pgha_node::context::{Context, Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::operations::{commit, follow};
@@ -80,22 +79,7 @@ pub(crate) async fn execute_on_leader(
     if let Some(leader) = node.leader().await? {
         return leader.forward(request).await;
     }
-    let joined = node.require_joined()?;
-    check_level(joined, Level::V0_2)?;
     cluster::execute(node, request).await
-}
-
-/// Refuses operations until all members run a release that understands them.
-fn check_level(joined: &Joined, needed: Level) -> Result<(), Status> {
-    let level = joined.raft.state().borrow().state.level;
-    if level >= needed {
-        return Ok(());
-    }
-    let text = format!(
-        "this operation requires feature level {needed}, but the cluster is at {level}: upgrade pgha on \
-         all members first; see `pgha-ctl upgrade --check`"
-    );
-    Err(Refused::because(RefusalCode::VersionTooOld, text).into())
 }
 
 fn known_member(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
@@ -137,7 +121,6 @@ impl Operate for OperateService {
         request: Request<v1::RotateSecretRequest>,
     ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        check_level(self.context.node.require_joined()?, Level::V0_2)?;
         request.by = sender.audit_name(&request.by);
         rotate::rotate(self, request).await
     }
@@ -213,7 +196,7 @@ async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,
 ) -> RpcResult<v1::SettledReply> {
-    let (node, knows_sites) = (&service.context.node, request.knows_sites);
+    let node = &service.context.node;
     let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
             return Err(Status::unavailable("the Raft leader has changed"));
@@ -227,33 +210,10 @@ async fn settled(
         }
         Err(_) => Vec::new(),
     };
-    let mut status = status(&service.context);
-    if !knows_sites {
-        hide_permanent_learners(&mut status);
-    }
     Ok(Response::new(v1::SettledReply {
-        status: Some(status),
+        status: Some(status(&service.context)),
         awaits,
     }))
-}
-
-/// `pgha-ctl wait` of 0.4.0 would wait until two learners vote, even if that never happens.
-fn hide_permanent_learners(status: &mut v1::StatusReply) {
-    let Some(raft) = &mut status.raft else {
-        return;
-    };
-    let sites = status
-        .members
-        .iter()
-        .map(|it| it.tags.get("site").map_or("", String::as_str));
-    let will_add =
-        |level| will_add_voters(level, raft.voters.len(), raft.learners.len(), sites.clone());
-    if will_add(Level::V0_4)
-        && !will_add(Level::from_wire(status.feature_level.unwrap_or_default()))
-    {
-        // One that replaces a voter does get its vote.
-        raft.learners.retain(|name| raft.voters.contains(name));
-    }
 }
 
 fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {

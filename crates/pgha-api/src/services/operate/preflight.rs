@@ -1,7 +1,7 @@
 //! Preflight checks for operations on this member's PostgreSQL, run before anything is stopped.
 
+use pgha_core::ClusterState;
 use pgha_core::report::Finding;
-use pgha_core::{ClusterState, Level};
 use pgha_data::config::{CheckError, Trial, UserParameters};
 use pgha_data::swap::mount_point::nonempty_swap_dir;
 use pgha_data::{ADOPTED_FILE, check_replaceable};
@@ -82,8 +82,6 @@ fn in_place_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<Str
     } else if state.upgrade.is_some() {
         "a major upgrade may keep files in the same directories: finish or cancel it first"
             .to_owned()
-    } else if state.level < Level::V0_5 {
-        "not all members support this: upgrade every member first".to_owned()
     } else {
         let path = adopted.or_else(|| nonempty_swap_dir(data_dir))?;
         format!(

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::Level;
 use pgha_core::operation::Record;
 use pgha_core::steps::{RollingRestart, View};
 use pgha_node::operations::{commit, requested};
@@ -14,8 +13,8 @@ use pgha_proto::v1::maintain_request::What;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
+use super::OperateService;
 use super::cluster::data_members;
-use super::{OperateService, check_level};
 
 /// Limits the trial start on one member.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +27,6 @@ pub(super) async fn start(
 ) -> RpcResult<v1::OrderReply> {
     let node = &service.context.node;
     let joined = node.require_joined()?;
-    check_level(joined, Level::V0_5)?;
     if request
         .version
         .as_ref()
@@ -55,7 +53,7 @@ pub(super) async fn start(
         commit::start(node, &record).await
     };
     match started.await {
-        Ok(()) => Ok(commit::reply(Some(&record), reply)),
+        Ok(()) => Ok(commit::reply(&record, reply)),
         Err(status) => Err(commit::refuse(node, &record, status).await),
     }
 }

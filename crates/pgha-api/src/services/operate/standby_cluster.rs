@@ -3,7 +3,7 @@
 
 use pgha_core::operation::Change;
 use pgha_core::report::MemberState;
-use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
+use pgha_core::{ClusterState, Lsn, Secret, Source, SystemIdentifier};
 use pgha_node::context::Joined;
 use pgha_node::postgres::probe_source_addresses;
 use pgha_postgres::{SourceError, SourceProbe};
@@ -24,15 +24,11 @@ pub(super) async fn demote(
     wanted: v1::DemoteCluster,
 ) -> Resolved {
     let state = &view.state;
-    if state.level < Level::V0_2 {
-        let why = "some members do not support standby clusters: upgrade pgha on all members first";
-        return Err(why.to_owned());
-    }
     let mut source = validate_source(wanted)?;
     let name = source.name();
     let answers = probe_source_addresses(&source).await;
     let found = best_answer(&answers);
-    source.consent = state.consent_to_follow(found.map(|(_, answer)| &answer.history));
+    source.consent = Some(state.consent_to_follow(found.map(|(_, answer)| &answer.history)));
     let own = state.system_identifier.unwrap_or_default();
     let text = match found {
         Some((address, answer)) => {

@@ -241,10 +241,7 @@ fn revert_command(input: &Input<'_>, key: &str, left_out: &RejectedParameter) ->
             let unset = [key.to_owned()];
             state.settings.changed(&BTreeMap::new(), &unset).ok()
         })?;
-    let Ok(Command::ChangeSettings(mut change)) = state.settings.change_to(&changed, state.level)
-    else {
-        return None;
-    };
+    let mut change = state.settings.change_to(&changed, state.level).ok()?;
     change.summary.get_mut(key)?.why = Some(left_out.why.clone());
     let change = Change::Settings(Box::new(change));
     Some(operation(input, "pgha", change))

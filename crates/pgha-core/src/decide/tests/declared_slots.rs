@@ -235,11 +235,7 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
             &[],
         );
         let changed = changed.expect("valid");
-        let Ok(Command::ChangeSettings(change)) =
-            scene.state.settings.change_to(&changed, scene.state.level)
-        else {
-            panic!("{changed:?}")
-        };
+        let change = scene.state.settings.resolved(&changed);
         scene.apply(Command::Operation(crate::operation::Operation {
             by: "ann".to_owned(),
             at: String::new(),

@@ -7,7 +7,7 @@ use super::scene::Scene;
 use crate::decide::*;
 use crate::operation::{Change, Operation};
 use crate::report::{MemberReport, RejectedParameter};
-use crate::{Command, Level, Lsn};
+use crate::{Command, Lsn};
 
 const KEY: &str = "postgres.parameters.shared_buffers";
 
@@ -15,10 +15,7 @@ fn set(scene: &mut Scene, value: &str) {
     let settings = &scene.state.settings;
     let mut changed = settings.clone();
     changed.set(KEY, value).expect("valid");
-    let change = settings.change_to(&changed, Level::V0_6);
-    let Ok(Command::ChangeSettings(change)) = change else {
-        panic!("{change:?}")
-    };
+    let change = settings.resolved(&changed);
     scene.apply(Command::Operation(Operation {
         by: "ann@host".to_owned(),
         at: String::new(),

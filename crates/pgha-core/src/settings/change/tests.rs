@@ -1,4 +1,4 @@
-//! One change, at each feature level.
+//! How a change of settings is resolved and applied.
 
 use std::collections::BTreeMap;
 
@@ -23,16 +23,7 @@ fn state() -> ClusterState {
 }
 
 #[test]
-fn members_of_the_first_release_are_not_sent_a_mode_that_they_do_not_know() {
-    let settings = Settings::default();
-    let changed = settings.changed(&map(&[("sync.mode", "sync")]), &[]);
-    let changed = changed.expect("a mode");
-    assert!(settings.change_to(&changed, Level::V0_1).is_err());
-    assert!(settings.change_to(&changed, Level::V0_2).is_ok());
-}
-
-#[test]
-fn members_of_both_levels_come_to_the_same_settings() {
+fn a_stored_change_by_key_gives_the_same_settings_as_a_resolved_one() {
     let set = map(&[
         ("lease_ms", "3000"),
         ("read.max_lag", "64 MB"),
@@ -43,12 +34,13 @@ fn members_of_both_levels_come_to_the_same_settings() {
     let unset = ["postgres.parameters.JIT".to_owned()];
     let before = state();
     let changed = before.settings.changed(&set, &unset).expect("valid");
-    let results = [Level::V0_1, Level::V0_2].map(|level| {
-        let command = before
-            .settings
-            .change_to(&changed, level)
-            .expect("accepted");
-        assert_eq!(command.level(), level);
+    let resolved = before.settings.change_to(&changed, Level::OLDEST);
+    let by_key = Command::SetSettings {
+        expected_version: 4,
+        set,
+        unset: unset.to_vec(),
+    };
+    let results = [by_key, Command::ChangeSettings(resolved.expect("accepted"))].map(|command| {
         let mut state = before.clone();
         state.apply(9, &command).expect("applied");
         assert!(state.clone().apply(10, &command).is_err(), "counts once");
@@ -72,33 +64,23 @@ fn a_resolved_change_is_applied_without_validation() {
         postgres_parameters: map(&[("fsync", "off")]),
         ..state().settings
     };
-    let command = state().settings.change_to(&odd, Level::V0_2);
+    let change = state().settings.change_to(&odd, Level::OLDEST);
+    let command = Command::ChangeSettings(change.expect("made"));
     let mut state = state();
-    state.apply(9, &command.expect("made")).expect("applied");
+    state.apply(9, &command).expect("applied");
     assert_eq!(state.settings, Settings { version: 5, ..odd });
 }
 
 #[test]
-fn a_value_that_the_first_release_refuses_waits_for_the_rollout() {
-    let odd = Settings {
-        postgres_parameters: map(&[("recovery_prefetch", "off")]),
-        ..Settings::default()
-    };
-    let refused = Settings::default().change_to(&odd, Level::V0_1);
-    let text = refused.expect_err("refused").to_string();
-    assert!(text.contains("upgrade every member first"), "{text}");
-}
-
-#[test]
 fn a_key_that_a_member_does_not_know_waits_for_the_rollout() {
-    for (key, value) in [("max_slot_wal", "1GiB"), ("slot_ttl", "2h")] {
-        let set = map(&[(key, value)]);
-        let changed = Settings::default().changed(&set, &[]).expect("valid");
-        let refused = Settings::default().change_to(&changed, Level::V0_1);
-        let text = refused.expect_err("refused").to_string();
-        assert!(text.contains(&format!("{key} = {value}")), "{text}");
-        assert!(text.contains("upgrade every member first"), "{text}");
-    }
+    let before = Settings::default();
+    let changed = before.changed(&map(&[("implicit_reject", "true")]), &[]);
+    let changed = changed.expect("valid");
+    let refused = before.change_to(&changed, Level::V0_6);
+    let text = refused.expect_err("refused").to_string();
+    assert!(text.contains("implicit_reject = true"), "{text}");
+    assert!(text.contains("upgrade every member first"), "{text}");
+    assert!(before.change_to(&changed, Level::V0_7).is_ok());
 }
 
 #[test]
@@ -112,33 +94,27 @@ fn a_change_of_one_among_many_parameters_stays_small() {
     changed
         .set("postgres.parameters.work_mem", "8MB")
         .expect("valid");
-    for level in [Level::V0_1, Level::V0_2] {
-        let command = settings.change_to(&changed, level).expect("accepted");
-        let json = serde_json::to_vec(&command).expect("written");
-        assert!(json.len() < 1000, "{} bytes", json.len());
-    }
+    let change = settings.change_to(&changed, Level::OLDEST);
+    let json = serde_json::to_vec(&change.expect("accepted")).expect("written");
+    assert!(json.len() < 1000, "{} bytes", json.len());
 }
 
 #[test]
-fn hba_lines_wait_for_the_rollout_and_are_sent_as_a_delta() {
+fn hba_lines_are_sent_as_a_delta() {
     let set = map(&[("postgres.hba.app", "host app app samenet scram-sha-256")]);
     let before = state().settings;
     let changed = before.changed(&set, &[]).expect("valid");
-    let refused = before.change_to(&changed, Level::V0_1);
-    let text = refused.expect_err("too early").to_string();
-    assert!(text.contains("upgrade every member first"), "{text}");
     let mut state = state();
-    let commands = [
-        (before.change_to(&changed, Level::V0_2), &changed),
-        (changed.change_to(&before, Level::V0_2), &before),
+    let changes = [
+        (before.change_to(&changed, Level::OLDEST), &changed),
+        (changed.change_to(&before, Level::OLDEST), &before),
     ];
-    for (index, (command, wanted)) in (9..).zip(commands) {
-        let mut command = command.expect("accepted");
-        if let Command::ChangeSettings(change) = &mut command {
-            assert!(change.settings.lines.is_empty(), "{change:?}");
-            assert_eq!(change.summary.len(), 1);
-            change.expected_version = state.settings.version;
-        }
+    for (index, (change, wanted)) in (9..).zip(changes) {
+        let mut change = change.expect("accepted");
+        assert!(change.settings.lines.is_empty(), "{change:?}");
+        assert_eq!(change.summary.len(), 1);
+        change.expected_version = state.settings.version;
+        let command = Command::ChangeSettings(change);
         state.apply(index, &command).expect("applied");
         assert_eq!(state.settings.lines, wanted.lines);
     }

@@ -234,11 +234,6 @@ async fn apply_objects(
             session.effects.read_operation(reply.metadata());
             Ok(reply.into_inner())
         }
-        Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
-            "a member's pgha version is too old to apply roles and databases: upgrade pgha first, \
-             see `pgha-ctl upgrade --check`"
-                .to_owned(),
-        )),
         Err(status) if status.code() == Code::InvalidArgument => Err(CtlError::Usage(format!(
             "{}; nothing was changed; see docs/apply.md for valid keys",
             status.message()

@@ -5,7 +5,6 @@ use pgha_core::report::state_label;
 use pgha_proto::v1::HistoryEntry;
 
 use super::snapshot::{Row, Snapshot};
-use crate::command::history::format_cause;
 use crate::output;
 use crate::output::{human_bytes, on_one_line};
 
@@ -122,9 +121,7 @@ fn last_change(entry: &HistoryEntry) -> String {
     let before = before.map_or_else(String::new, |before| format!(" (previously {before})"));
     format!(
         "{} has been primary since {}{before}: {}",
-        entry.primary,
-        entry.at,
-        format_cause(entry)
+        entry.primary, entry.at, entry.cause_text
     )
 }
 

@@ -3,6 +3,7 @@
 use pgha_proto::v1;
 use pgha_proto::v1::admin_server::Admin;
 use pgha_proto::v1::operate_server::Operate;
+use pgha_proto::v1::readiness_server::Readiness;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
@@ -170,30 +171,72 @@ impl Operate for Fake {
     }
 
     async fn operations(&self, _: Request<v1::OperationsRequest>) -> Answer<v1::OperationsReply> {
-        Err(Status::unimplemented("an older member"))
+        Err(Status::unimplemented("the fake records no operations"))
     }
 
     async fn rolling_restart(
         &self,
         _: Request<v1::RollingRestartRequest>,
     ) -> Answer<v1::OrderReply> {
-        Err(Status::unimplemented("an older member"))
+        Err(Status::unimplemented("the fake records no operations"))
     }
 
     async fn cancel(&self, _: Request<v1::CancelRequest>) -> Answer<v1::OrderReply> {
-        Err(Status::unimplemented("an older member"))
+        Err(Status::unimplemented("the fake records no operations"))
     }
 
     async fn track(&self, _: Request<v1::TrackRequest>) -> Answer<v1::Nothing> {
-        Err(Status::unimplemented("an older member"))
+        Err(Status::unimplemented("the fake records no operations"))
     }
 
     async fn settled(&self, _: Request<v1::SettledRequest>) -> Answer<v1::SettledReply> {
-        Err(Status::unimplemented("an older member"))
+        Ok(Response::new(v1::SettledReply {
+            status: Some(self.status.clone()),
+            awaits: Vec::new(),
+        }))
     }
 
     async fn test_notify(&self, _: Request<v1::TestNotifyRequest>) -> Answer<v1::TestNotifyReply> {
         Err(Status::unimplemented("the fake notifies no target"))
+    }
+}
+
+#[tonic::async_trait]
+impl Readiness for Fake {
+    type RehearseStream = tokio_stream::Empty<Result<v1::RehearseReply, Status>>;
+    type HotPagesStream = tokio_stream::Empty<Result<v1::RemoteBytes, Status>>;
+
+    async fn rehearse(&self, _: Request<v1::RehearseRequest>) -> Answer<Self::RehearseStream> {
+        Err(Status::unimplemented("the fake runs no drill"))
+    }
+
+    async fn last_rehearsal(
+        &self,
+        _: Request<v1::LastRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        Err(Status::unimplemented("the fake runs no drill"))
+    }
+
+    async fn unlogged_tables(
+        &self,
+        _: Request<v1::UnloggedTablesRequest>,
+    ) -> Answer<v1::UnloggedTablesReply> {
+        Ok(Response::new(v1::UnloggedTablesReply::default()))
+    }
+
+    async fn note_rehearsal(
+        &self,
+        _: Request<v1::NoteRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        Err(Status::unimplemented("the fake runs no drill"))
+    }
+
+    async fn survey(&self, _: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
+        Err(Status::unimplemented("the fake runs no drill"))
+    }
+
+    async fn hot_pages(&self, _: Request<v1::HotPagesRequest>) -> Answer<Self::HotPagesStream> {
+        Err(Status::unimplemented("the fake runs no drill"))
     }
 }
 

@@ -12,6 +12,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_server::AdminServer;
 use pgha_proto::v1::operate_server::OperateServer;
 use pgha_proto::v1::outcome::Kind;
+use pgha_proto::v1::readiness_server::ReadinessServer;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdout, Command};
@@ -84,7 +85,9 @@ impl Fake {
     /// Serves on a free port until the test ends.
     pub(crate) async fn serve(self) -> String {
         let (incoming, address) = listen().await;
-        let server = Server::builder().add_service(AdminServer::new(self));
+        let server = Server::builder()
+            .add_service(ReadinessServer::new(self.clone()))
+            .add_service(AdminServer::new(self));
         tokio::spawn(server.serve_with_incoming(incoming));
         address
     }

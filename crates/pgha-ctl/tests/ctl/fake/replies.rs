@@ -10,7 +10,7 @@ fn names() -> Vec<String> {
 pub(crate) fn healthy() -> v1::StatusReply {
     v1::StatusReply {
         served_epoch: Some(3),
-        feature_level: Some(2),
+        feature_level: Some(11),
         open: Some(false),
         cluster: "main".into(),
         cluster_id: Some("c-1".into()),
@@ -44,8 +44,8 @@ fn member(number: u16, role: &str, state: &str, lsn: Option<u64>) -> v1::MemberS
     let data = role != "witness";
     let address = |base: u16| format!("127.0.0.1:{}", base + number);
     v1::MemberStatus {
-        version: Some("0.2.0".to_owned()),
-        knows_level: Some(2),
+        version: Some("0.6.0".to_owned()),
+        knows_level: Some(11),
         supports_primary: Some(true),
         name: format!("n{number}"),
         kind: if data { "data" } else { "witness" }.into(),
@@ -130,6 +130,8 @@ pub(crate) fn history() -> Vec<v1::HistoryEntry> {
         timeline: 1,
         primary: "n1".into(),
         cause: "formation".into(),
+        cause_text: "the cluster was formed".into(),
+        loss_text: "none".into(),
         at: "2026-11-21T03:00:00Z".into(),
         ..Default::default()
     };
@@ -143,6 +145,9 @@ pub(crate) fn history() -> Vec<v1::HistoryEntry> {
         primary: "n2".into(),
         previous_primary: Some("n1".into()),
         cause: "lease_expired".into(),
+        cause_text: "n1 stopped responding".into(),
+        loss_text: "3 commits, at least 1.0 KiB of WAL".into(),
+        duration_ms: Some(1900),
         at: "2026-11-21T03:10:00Z".into(),
         fork_lsn: Some(0x0500_0148),
         lost_from_lsn: Some(0x0500_0148),

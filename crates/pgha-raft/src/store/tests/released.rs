@@ -1,13 +1,16 @@
-//! Stores and snapshots written by released versions open intact and remain usable.
+//! Stores and snapshots written by released versions open intact, remain usable, and reach the
+//! current feature level.
 
 use std::fs::{self, File};
 use std::path::Path;
 
 use openraft::storage::RaftStateMachine;
-use pgha_core::{ClusterState, Generation};
+use pgha_core::settings::Preferred;
+use pgha_core::{ClusterState, Command, Generation, Level};
 use serde_json::{Value, json};
 
 use super::{append, blank, temp_store_path};
+use crate::encoding;
 use crate::state_machine::StateMachine;
 use crate::store::{Store, StoreError, snapshot_file};
 use crate::tests::compare::{RELEASES, difference, fixtures};
@@ -67,6 +70,31 @@ async fn content(store: &Store) -> Value {
     })
 }
 
+/// Raises the level as the Raft leader does. Nothing but the level and the election order, which
+/// the rise preserves in the settings, may change, and a snapshot must keep the result.
+fn assert_reaches_current_level(stored: &ClusterState, name: &str) {
+    let mut state = stored.clone();
+    for level in [Level::OLDEST, Level::KNOWN] {
+        if level > state.level {
+            let raise = Command::RaiseLevel {
+                expected: state.level,
+                level,
+                members: state.voting_members(),
+            };
+            assert_eq!(state.apply(u64::MAX, &raise), Ok(()), "{name}");
+        }
+    }
+    let mut expected = stored.clone();
+    expected.level = Level::KNOWN;
+    if stored.level < Level::V0_3 && stored.last_primary.is_some() {
+        expected.settings.failover_prefer = Preferred::Priority;
+        expected.settings.version += 1;
+    }
+    assert_eq!(state, expected, "{name}");
+    let snapshot = encoding::encode(&state).unwrap();
+    assert_eq!(encoding::decode(&snapshot).unwrap(), state, "{name}");
+}
+
 async fn assert_opens_intact(release: &str, name: &str) {
     let fixture = fixtures(release).join("stores").join(name);
     let name = &format!("{release}/{name}");
@@ -76,9 +104,12 @@ async fn assert_opens_intact(release: &str, name: &str) {
     let released: Value = serde_json::from_slice(&released).unwrap();
 
     let store = Store::open(&path).unwrap_or_else(|error| panic!("{name}: {error}"));
-    if let Some(difference) = difference(&released, &content(&store).await, name) {
+    let present = content(&store).await;
+    if let Some(difference) = difference(&released, &present, name) {
         panic!("the store is read differently: {difference}");
     }
+    let state = serde_json::from_value(present["state"].clone()).unwrap();
+    assert_reaches_current_level(&state, name);
 
     // Append to the store; both old and new entries must survive a restart.
     let (_, last) = store.log_bounds();
@@ -149,6 +180,7 @@ fn released_snapshots_are_understood() {
         if let Some(difference) = difference(&released, &present, name) {
             panic!("the snapshot is read differently: {difference}");
         }
+        assert_reaches_current_level(&state, name);
     }
 }
 

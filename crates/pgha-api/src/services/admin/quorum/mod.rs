@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::state::PrimaryRecord;
-use pgha_core::{Fitness, Level, Lsn, MemberName, Phase};
+use pgha_core::{Fitness, Lsn, MemberName, Phase};
 use pgha_node::context::{Context, Joined, wall_clock};
 use pgha_node::operations::sanitize_requester;
 use pgha_node::peers::{HELLO_TIMEOUT, ask_peers};
@@ -115,10 +115,7 @@ pub(super) async fn recover(
     let raft = Arc::clone(&joined.raft);
     // Persist the last primary's flush position, which the next process would not know.
     let last_reported = last_reported_lsn(joined, &view);
-    let by = match state.level >= Level::V0_5 {
-        true => sanitize_requester(&request.by),
-        false => String::new(),
-    };
+    let by = sanitize_requester(&request.by);
     // In a task of its own: the client may go away, and half a recovery is useless.
     let work = tokio::spawn(async move {
         // The recovery first shuts down Raft in this process. If a disk hangs, the process must not

@@ -12,7 +12,7 @@ use tonic::service::AxumBody;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::tests::compare::{RELEASES, difference, fixtures};
+use crate::tests::compare::{difference, fixtures};
 
 /// A server that only decodes and records requests.
 #[derive(Clone, Default)]
@@ -96,12 +96,7 @@ async fn read(release: &str, name: &str, method: &str) -> Value {
 
 #[tokio::test]
 async fn released_requests_decode_unchanged() {
-    for release in RELEASES {
-        check_requests(release).await;
-    }
-}
-
-async fn check_requests(release: &str) {
+    let release = "0.6.0";
     let text = std::fs::read(fixtures(release).join("messages/requests.json")).unwrap();
     let released: Value = serde_json::from_slice(&text).unwrap();
     for (name, method) in [
