@@ -27,7 +27,7 @@ const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskState {
-    /// Not measured: PostgreSQL does not run, or the member is of an earlier release.
+    /// Not measured: PostgreSQL does not run.
     #[default]
     Unknown,
     /// Every write of the last `primary_hang_ms` was flushed within half of that time.

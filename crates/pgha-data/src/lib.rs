@@ -44,7 +44,7 @@ pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
 
 pub use postmaster::{IGNORED_PID, recovery_activity, replayed_segment, stale_postmaster_pid};
 pub use removal_watch::{wait_for_recovery_exit, wait_for_removal};
-pub use restored::{restored_dir, roll_back_restore, swap_in_restored, truncate_wal_at};
+pub use restored::{restored_dir, roll_back_restore, truncate_wal_at};
 pub use scratch_dir::ScratchDir;
 pub use segment::{
     WAL_PAGE_BYTES, commits_between, segment_name, segment_number, wal_before, wal_between,

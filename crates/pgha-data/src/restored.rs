@@ -91,14 +91,6 @@ fn zero_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Moves the restored data into place and returns where the previous data is kept. Safe to retry
-/// after a crash.
-pub fn swap_in_restored(data_dir: &Path) -> Result<PathBuf, FileError> {
-    let aside = unused_aside(data_dir);
-    swap_directories(data_dir, &restored_dir(data_dir), &aside)?;
-    Ok(aside)
-}
-
 fn unused_aside(data_dir: &Path) -> PathBuf {
     let mut names = (1_u32..).map(|number| sibling(data_dir, &format!("before-restore-{number}")));
     names
@@ -215,9 +207,9 @@ mod tests {
         };
         let read = || fs::read_to_string(data_dir.join("file")).unwrap();
         make(&data_dir, "former");
-        assert!(swap_in_restored(&data_dir).is_err(), "nothing was restored");
+        assert!(install(&data_dir).is_err(), "nothing was restored");
         make(&restored_dir(&data_dir), "restored");
-        let former = swap_in_restored(&data_dir).unwrap();
+        let former = install(&data_dir).unwrap();
         assert_eq!((read().as_str(), former.exists()), ("restored", true));
         roll_back_restore(&data_dir, &former).unwrap();
         assert_eq!(read(), "former");

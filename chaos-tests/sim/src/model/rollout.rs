@@ -12,14 +12,14 @@ use crate::time::SECOND;
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
 /// The feature levels of the binaries that may run together: the last release, this one and the next.
-const SUPPORTED: [Level; 3] = [Level::V0_6, Level::KNOWN, NEWEST];
+const SUPPORTED: [Level; 3] = [Level::OLDEST, Level::KNOWN, NEWEST];
 
 /// The initial feature level of each node. Not drawn at random, so that the rest of the seed stays
 /// the same.
 pub(crate) fn levels_for_seed(seed: u64, count: usize) -> Vec<Level> {
     let knows = |node: usize| match seed / 3 % 4 {
         0 | 1 => Level::KNOWN,
-        2 => Level::V0_6,
+        2 => Level::OLDEST,
         _ => SUPPORTED[(node + (seed / 12) as usize) % SUPPORTED.len()],
     };
     (0..count).map(knows).collect()

@@ -52,7 +52,7 @@ pub struct PoolReport {
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
-    /// Its disks. Empty for a member of an earlier release.
+    /// Its disks.
     pub disks: Vec<Disk>,
     /// What still works but will soon need an operator, keyed by stable names.
     pub warnings: BTreeMap<String, Finding>,

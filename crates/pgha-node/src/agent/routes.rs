@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::decide::{ReceivedReport, ReplayProgress};
-use pgha_core::report::{MemberReport, MemberState, ReadStatus, Role};
+use pgha_core::report::{MemberReport, ReadStatus, Role};
 use pgha_core::settings::ReadMode;
 use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
 use pgha_guard::clock;
@@ -307,19 +307,7 @@ fn is_allowed_by_read_mode(state: &ClusterState, name: &MemberName) -> bool {
 
 /// Whether the ports may send new readers to the member of this report.
 fn is_readable(report: &MemberReport) -> bool {
-    report.reading.map_or_else(
-        || is_readable_by_state(report),
-        |reading| reading == ReadStatus::Current,
-    )
-}
-
-/// Fallback for release 0.1.0, which reports no `reading`. A replica is readable while it is
-/// streaming, or if only the lack of a quorum keeps it from following.
-fn is_readable_by_state(report: &MemberReport) -> bool {
-    let is_attached = report.state == MemberState::Streaming;
-    let lacks_quorum =
-        report.state == MemberState::Fenced && report.reason == Some(Reason::NoQuorum);
-    report.role == Role::Replica && (is_attached || lacks_quorum)
+    report.reading == Some(ReadStatus::Current)
 }
 
 /// Load-balancing weights, derived from when each replica became readable.

@@ -167,7 +167,7 @@ pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &m
         let report = reports
             .fresh(name)
             .filter(|report| report.raft_id == *raft_id);
-        report.map_or(Level::V0_6, |report| report.knows)
+        report.map_or(Level::OLDEST, |report| report.knows)
     };
     // A removed Raft leader stays leader until its own vote is gone, and must apply what it
     // proposes.
@@ -176,8 +176,8 @@ pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &m
     let is_leaving = |id: &RaftId| members.values().all(|member| member != id);
     let level = match input.raft.quorums.are_changing() || input.raft.voters.keys().any(is_leaving)
     {
-        true => Level::V0_6,
-        false => known.max(Level::V0_6),
+        true => Level::OLDEST,
+        false => known.max(Level::OLDEST),
     };
     let expected = input.state.level;
     if level > expected {

@@ -32,7 +32,7 @@ pub(super) fn decide(input: &Input<'_>, decision: &mut Decision) {
     }
     let own = report(input, &decision.why);
     let reports = Reports { own, input };
-    if input.state.level < Level::V0_6 {
+    if input.state.level < Level::OLDEST {
         // The rules below write what only this level can store.
         return leadership::raise_level(input, &reports, decision);
     }
