@@ -104,6 +104,19 @@ fn a_restore_is_done_only_after_a_fork_at_its_target() {
 }
 
 #[test]
+fn restored_data_is_not_promoted_on_a_disk_that_has_filled_meanwhile() {
+    let mut scene = accepting(3);
+    scene.evidence(3).restored = Some(at(1, 0x800, &[]));
+    scene.settle();
+    scene.receive_position(3, at(1, 0x800, &[]), false);
+    scene.evidence(3).has_restored_data = true;
+    assert!(scene.elected().is_some());
+    let restored = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
+    restored.free_space = crate::free_space::FreeSpace::Exhausted;
+    assert_eq!(scene.elected(), None);
+}
+
+#[test]
 fn a_restore_continues_on_the_timeline_of_its_interrupted_promotion() {
     let mut scene = accepting(3);
     scene.evidence(3).restored = Some(at(1, 0x800, &[]));

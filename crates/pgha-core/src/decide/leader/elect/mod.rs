@@ -99,14 +99,21 @@ fn promote_restored(
             && c.report.name == restore.member
             && c.extent() == (restore.timeline, restore.lsn)
     };
+    let name = &restore.member;
     if let Some(restored) = candidates.iter().find(is_restored) {
+        if let Some(why) = restored.report.promotion_blocker() {
+            return (
+                Reason::Restoring,
+                format!("{name} cannot be promoted because {why}"),
+            );
+        }
         decision.propose(Command::Primary(entry::entry(
             election, candidates, restored,
         )));
     }
     (
         Reason::Restoring,
-        format!("waiting for the restored data on {}", restore.member),
+        format!("waiting for the restored data on {name}"),
     )
 }
 
