@@ -32,7 +32,7 @@ pub const NO_SAFE_PRIMARY: &str = "no safe primary was possible";
 
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.
-const NEVER: [(&str, &str); 13] = [
+const NEVER: [(&str, &str); 14] = [
     ("operation Drill", "it is a report, and decides nothing"),
     ("operation RestoreIdentity", "callers prove nothing here"),
     ("operation RevokeIdentity", "callers prove nothing here"),
@@ -47,6 +47,10 @@ const NEVER: [(&str, &str); 13] = [
         "it is written into the store that it was read from",
     ),
     ("refusal Revoked", "callers prove nothing here"),
+    (
+        "refusal Setting",
+        "only the logs of old releases have unresolved settings",
+    ),
     ("renewal refused Unbelievable", "nobody lies"),
     ("revoke Formation", "the first epoch ends none"),
     ("revoke QuorumRecovered", "that is an entry of its own"),
