@@ -21,6 +21,7 @@ pub mod http;
 pub mod interface;
 pub mod load;
 pub mod loop_disk;
+pub mod manual;
 pub mod member;
 pub mod mix;
 pub mod nemesis;

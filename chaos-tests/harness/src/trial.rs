@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use crate::checker;
 use crate::cluster::Cluster;
 use crate::load::{Load, LoadOptions, Record};
 use crate::nemesis::{Entry, FaultTarget, Injection, Intensity, Kind, Roles};
 use crate::sql::Target;
-use crate::{checker, plain};
 
 /// Time limit for writes to work again, even on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
@@ -132,12 +132,4 @@ pub async fn heal(cluster: &mut Cluster, injection: &mut Injection) -> anyhow::R
     tokio::time::sleep_until(injection.due().into()).await;
     injection.heal(cluster, true).await?;
     cluster.restart_stopped()
-}
-
-/// Runs `pg_ctl` manually as the owner of the data directory, bypassing the sidecar.
-pub fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    let directory = cluster.member(name)?.postgres_directory();
-    let directory = directory.display().to_string();
-    let arguments = [arguments, &["--no-wait", "-D", &directory]].concat();
-    plain::run_binary(&cluster.account, "pg_ctl", &arguments).map(|_| ())
 }

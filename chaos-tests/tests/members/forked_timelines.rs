@@ -12,7 +12,7 @@ use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::sql::Target;
 use pgha_harness::status::HistoryEntry;
-use pgha_harness::{Cluster, ClusterOptions, trial, wait};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
     TIMEOUT, cut_replication, kill_primary, primary_first, until_converged, until_rows, until_value,
@@ -233,7 +233,7 @@ async fn a_manual_promotion_hides_no_lost_wal() -> anyhow::Result<()> {
     // It is fenced as a standby.
     let fenced = cluster.direct(&first)?;
     until_value(&fenced, "SELECT pg_is_in_recovery()", &true).await?;
-    trial::pg_ctl(&cluster, &first, &["promote"])?;
+    pgha_harness::manual::pg_ctl(&cluster, &first, &["promote"])?;
     let history = |name: &str| {
         let path = cluster.member(name)?.postgres_directory();
         let file = path.join("pg_wal/00000002.history");
@@ -286,7 +286,7 @@ async fn rows_of_a_manual_promotion_are_not_read() -> anyhow::Result<()> {
         }
         Ok(())
     });
-    trial::pg_ctl(&cluster, &forked, &["promote"])?;
+    pgha_harness::manual::pg_ctl(&cluster, &forked, &["promote"])?;
     writes.await?;
     let reads = tokio::time::timeout(TIMEOUT, reads).await;
     reads.context("a session outlives its PostgreSQL")???;

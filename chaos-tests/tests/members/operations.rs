@@ -191,7 +191,7 @@ async fn stop_and_start_wait_for_their_effect_while_paused() -> anyhow::Result<(
             .await?;
         assert_eq!(is_standby, *name == replica);
     }
-    pgha_harness::trial::pg_ctl(&cluster, &replica, &["stop", "-m", "fast"])?;
+    pgha_harness::manual::pg_ctl(&cluster, &replica, &["stop", "-m", "fast"])?;
     until_state(&cluster, &replica, "stopped").await?;
     expect(&ctl, &format!("start {replica}"), "done").await?;
     cluster.direct(&replica)?.run("SELECT 1").await?;

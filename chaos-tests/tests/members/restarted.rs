@@ -347,7 +347,7 @@ async fn a_former_primary_that_is_stopped_as_a_replica_reports_no_loss() -> anyh
     let cluster = Cluster::start_with(options).await?;
     let former = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&former])?, 30).await?;
-    trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
+    pgha_harness::manual::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
     cluster.wait_primary_other_than(&former, TIMEOUT).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     load.wait_for_rows(30, TIMEOUT).await?;
@@ -356,7 +356,7 @@ async fn a_former_primary_that_is_stopped_as_a_replica_reports_no_loss() -> anyh
     replica.run("CHECKPOINT").await?;
     let starts = |log: String| log.matches("PostgreSQL started pid=").count();
     let before = starts(cluster.member(&former)?.log_text());
-    trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
+    pgha_harness::manual::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
     wait::until_true("PostgreSQL starts again", TIMEOUT, || {
         let member = cluster.member(&former);
         member.is_ok_and(|member| starts(member.log_text()) > before)

@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::driver::Driver;
-use crate::members::{Stage, Tracker};
+use crate::members::Stage;
 use crate::metrics::Metrics;
 use crate::shared::Shared;
 use crate::sockets::linger;
 use crate::takeover::Listeners;
+use crate::tracker::Tracker;
 use crate::upstream;
 
 const WORKER_NAME: &str = "sessions";

@@ -17,10 +17,11 @@ mod registry;
 mod shared;
 mod sockets;
 mod takeover;
+mod tracker;
 mod upstream;
 
 pub use accept::{Proxy, abort_on_panic_outside_sessions};
 pub use config::{Config, MemberAddress, Tls};
-pub use members::Tracker;
 pub use metrics::Metrics;
 pub use takeover::Listeners;
+pub use tracker::Tracker;

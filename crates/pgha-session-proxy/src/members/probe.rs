@@ -43,7 +43,7 @@ pub(crate) struct Health {
     pub(crate) is_readable: bool,
 }
 
-pub(super) async fn probe_regularly(
+pub(crate) async fn probe_regularly(
     address: MemberAddress,
     results: mpsc::Sender<(MemberAddress, ProbeResult)>,
 ) {

@@ -12,7 +12,7 @@ use crate::ctl::CommandOutput;
 use crate::member::Component;
 use crate::netns::{Cut, POSTGRES};
 use crate::process::{self, Process};
-use crate::{trial, wait};
+use crate::{manual, wait};
 
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -116,7 +116,7 @@ pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<A
     let postmaster = cluster
         .member(victim)?
         .processes_of(Component::Postmaster)?;
-    trial::pg_ctl(cluster, victim, &["promote"])?;
+    manual::pg_ctl(cluster, victim, &["promote"])?;
     let direct = cluster.direct(victim)?;
     let sql = "SELECT pg_is_in_recovery()";
     wait::until("a server promoted by hand", PROMOTE_TIMEOUT, || async {
@@ -132,7 +132,7 @@ pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<A
 
 /// `pg_ctl stop`.
 pub(super) fn stop(cluster: &Cluster, victim: &str) -> anyhow::Result<ActiveFault> {
-    trial::pg_ctl(cluster, victim, &["stop", "-m", "fast"])?;
+    manual::pg_ctl(cluster, victim, &["stop", "-m", "fast"])?;
     Ok(ActiveFault::Nothing)
 }
 

@@ -2,9 +2,9 @@ use std::net::SocketAddr;
 
 use pgha_proxy::{ReadOnlyAddress, ReadOnlyTarget, Route};
 
-use super::probe::Health;
-use super::view::{OUTAGE_MAX, SILENCE_MAX};
 use super::*;
+use crate::members::probe::Health;
+use crate::members::view::{OUTAGE_MAX, SILENCE_MAX};
 
 fn address(number: u8) -> MemberAddress {
     let port = |port| SocketAddr::from(([10, 0, 0, number], port));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::{Epoch, MemberName};
 use pgha_proxy::{Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 
-use super::{Member, View};
+use crate::members::{Member, View};
 
 pub(super) struct Router {
     hold: Duration,
