@@ -19,6 +19,7 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     let (local, mut last) = (input.local, input.local.epochs.last_writable);
     let unblocked_at = local.synchronous.unblocked_at;
     let requested_at = local.run.stopping.map(|(_, at)| at);
+    let drain = local.planned.draining_since.or(requested_at);
     if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Serving)
         && let Some(at) = stopped_at(input, why, own.epoch)
     {
@@ -26,7 +27,6 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         let was_frozen = at.since(own.at) >= LATE_AFTER;
         // Clients that a pooler or proxy holds have waited since the last commit of the drain.
         let committed_at = local.wal.advanced_at.max(unblocked_at);
-        let drain = local.planned.draining_since.or(requested_at);
         let drained = drain.map(|since| since.max(committed_at));
         let at = drained.map_or(at, |drained| drained.min(at));
         own.at = if was_frozen { own.at } else { at };
@@ -52,11 +52,12 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         return last;
     };
     let downtime_ms = match last {
-        // A stopping primary admits no clients, and new WAL may be its own. So an outage ends
-        // only if a standby releases commits.
+        // A stopping primary admits no clients, and new WAL may be its own. So an outage from
+        // before the drain ends only if a standby releases commits.
         Some(own)
             if own.epoch == epoch
                 && own.basis == Basis::Stopped
+                && drain >= Some(own.at + LATE_AFTER)
                 && requested_at > Some(unblocked_at) =>
         {
             return last;

@@ -84,17 +84,22 @@ fn commits_while_a_stop_waits_for_logins_are_no_downtime() {
 }
 
 #[test]
-fn a_hang_that_ends_during_a_stop_counts_as_downtime() {
-    let ((mut scene, _), hung_at) = (awaiting_logins(), NOW - Duration::from_secs(30));
-    scene.local.epochs.last_writable = Some(LastWritable {
-        epoch: Epoch(1),
-        at: hung_at,
-        basis: Basis::Stopped,
-        downtime_ms: None,
-    });
-    scene.local.wal.advanced_at = NOW;
-    scene.local.epochs.last_writable = scene.last_writable();
-    assert_eq!(send_stop(&mut scene), Some(hung_at));
+fn only_an_earlier_outage_lasts_through_a_delayed_stop() {
+    // The decision to stop counts as a stop, until it turns out that it waits for logins.
+    for (stopped_before_ms, lasts) in [(30_000, true), (1, false)] {
+        let (mut scene, requested) = awaiting_logins();
+        let stopped_at = requested - Duration::from_millis(stopped_before_ms);
+        scene.local.epochs.last_writable = Some(LastWritable {
+            epoch: Epoch(1),
+            at: stopped_at,
+            basis: Basis::Stopped,
+            downtime_ms: None,
+        });
+        scene.local.wal.advanced_at = NOW;
+        scene.local.epochs.last_writable = scene.last_writable();
+        let expected = if lasts { stopped_at } else { NOW };
+        assert_eq!(send_stop(&mut scene), Some(expected));
+    }
 }
 
 #[test]
