@@ -64,6 +64,8 @@ impl Agent {
                 suspended_ms,
             } => {
                 tracing::info!(%epoch, suspended_ms, "lease renewed: PostgreSQL resumed");
+                // Until PostgreSQL answers, the reports say that it acknowledges no commits.
+                self.probe_now();
             }
             guard::Event::Adopted { .. } | guard::Event::StoodDown { .. } => {}
             guard::Event::Unread { name } => {
