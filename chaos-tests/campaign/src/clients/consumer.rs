@@ -34,8 +34,14 @@ async fn replace_lost_slot(
     );
     if session.rows(&start).await?.is_empty() {
         *is_lost = true;
-        let create =
-            format!("SELECT pg_create_logical_replication_slot('{slot}', 'test_decoding')");
+        let version = "SELECT current_setting('server_version_num')::int";
+        let failover = match session.value::<i32>(version).await? {
+            ..170_000 => "",
+            _ => ", failover => true",
+        };
+        let create = format!(
+            "SELECT pg_create_logical_replication_slot('{slot}', 'test_decoding'{failover})"
+        );
         session.run(&create).await?;
     }
     if *is_lost {
