@@ -149,7 +149,7 @@ class Cluster:
         time.sleep(random.uniform(0.3, 0.7))
         before = len(rows) - 1
         self.strike(fault, victim)
-        until("rows of the next primary", lambda: rows[-10][1] != rows[0][1])
+        until("rows of the next primary", lambda: len(rows) > 10 and rows[-10][1] != rows[0][1])
         stop.set()
         client.join()
         if self.sidecars[victim].poll() is not None:
