@@ -57,8 +57,8 @@ reasons! {
     NameTaken => "name_taken", "another member already uses this name: give each member a unique name and its own address in `peers`";
     /// The Raft store was quarantined.
     StoreDamaged => "store_damaged", "the Raft store is corrupt and was moved aside: check the disk; the member rejoins automatically with a new Raft ID";
-    /// The binary does not support the cluster's feature level.
-    VersionTooOld => "version_too_old", "this pgha version is too old for the cluster's feature level: install the version that the other members run";
+    /// A member's binary is too old for the others, or for a setting.
+    VersionTooOld => "version_too_old", "a member runs a pgha version that is too old: upgrade pgha on that member";
     /// No quorum answers.
     NoQuorum => "no_quorum", "the cluster has no quorum and cannot accept writes: start the missing members or fix the network; if their addresses changed, update `peers` and restart pgha; only if a majority is permanently lost, run `pgha-ctl quorum recover` on a surviving member";
     /// A quorum recovery excluded this member.
