@@ -22,7 +22,7 @@ for cell in "$@"; do
     echo "== PostgreSQL $cell"
     # `pgha receive-wal` takes the newest programs that it finds.
     export PGHA_PG_BIN_DIR=$directory PATH=$directory:${tools%/bin}/tools:$path
-    if ! "$cargo" test --workspace --locked --no-fail-fast --test postgres ||
+    if ! "$cargo" test --workspace --locked --no-fail-fast --test postgres --test ports ||
         ! "$cargo" test --workspace --locked --no-fail-fast --test members -- "${members[@]}" ${suite:+pooler::}; then
         failed+=("$cell")
     fi

@@ -115,8 +115,6 @@ pub struct Config {
     pub initial: Settings,
     /// The source of a new standby cluster.
     pub source: Option<Source>,
-    /// Whether a new cluster's HBA rules match clients by their real addresses, if set explicitly.
-    pub client_addresses: Option<bool>,
     /// The keys that `initial` sets explicitly, or that other keys imply.
     pub initial_keys: BTreeSet<String>,
     /// Whether the file was written for Patroni, which replicates asynchronously by default.

@@ -67,16 +67,10 @@ pub(crate) fn parse(
         |seed| env.address_towards(seed, listeners.grpc.ip()),
     )?;
     let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
-    let members = postgres::members(&peers, &advertised)?;
     let initial = initial::parse(resolver);
     let mut initial_keys = initial::keys(resolver);
-    let client_addresses = initial.as_ref().ok().map(|it| it.client_addresses);
-    let client_addresses =
-        client_addresses.filter(|_| initial_keys.contains("proxy.client_addresses"));
-    let by_address = client_addresses != Some(false);
-    let members = (is_new && !by_address).then_some(members.as_slice());
-    postgres::check_hba(&postgres, members, is_new)?;
-    let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
+    postgres::check_hba(&postgres, is_new)?;
+    let initial = initial.and_then(|new| postgres::check_initial(&new).map(|()| new));
     let (initial, initial_error) =
         initial::ignore_error_if_formed(initial, &data_dir.join(RAFT_DIR))?;
     if initial::implies_async(&initial, &postgres) {
@@ -136,7 +130,6 @@ pub(crate) fn parse(
         notify_file: resolver.optional_path("notify_file")?,
         initial,
         source: standby::parse(resolver)?,
-        client_addresses,
         initial_keys,
         is_patroni: false,
         initial_error,

@@ -7,17 +7,15 @@ use std::path::{Path, PathBuf};
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX};
 use pgha_core::{Secret, Settings};
 use pgha_data::config::{
-    ClientAuth, HbaAddress, HbaAddressError, HbaError, RESTORE_COMMAND, UserParameters,
-    check_shared_hba, check_shared_ident, lint_hba,
+    ClientAuth, HbaError, RESTORE_COMMAND, UserParameters, check_shared_hba, check_shared_ident,
+    lint_hba,
 };
 use pgha_data::existing::{access_lines, reject_ident};
 use pgha_input::{check_visible, pair};
 use pgha_runtime::live::Live;
 
 use crate::error::ConfigError;
-use crate::listeners::Advertised;
 use crate::names::parse_role;
-use crate::peers::PeerList;
 use crate::resolver::{Resolver, parse_bool, parse_path};
 use crate::{RAFT_DIR, RUN_DIR, address, overlaps, secret};
 
@@ -256,14 +254,8 @@ fn parse_hba_lines(resolver: &mut Resolver, key: &'static str) -> Result<Vec<Str
     Ok(lines)
 }
 
-/// Validates the HBA lines. If the cluster matches clients by their real addresses, any line that
-/// PostgreSQL accepts is valid. Otherwise `members` is given: proxied clients then appear at a
-/// member's address, so no line may trust one.
-pub(crate) fn check_hba(
-    config: &PostgresConfig,
-    members: Option<&[HbaAddress]>,
-    is_new: bool,
-) -> Result<(), ConfigError> {
+/// Validates the HBA lines.
+pub(crate) fn check_hba(config: &PostgresConfig, is_new: bool) -> Result<(), ConfigError> {
     // An existing member may have run with `ident` since 0.2.0, so it only warns of it.
     let own = match is_new {
         true => config.hba.get(),
@@ -274,12 +266,9 @@ pub(crate) fn check_hba(
             .map(|line| reject_ident(line))
             .collect(),
     };
-    for (key, lines, members) in [
-        (HBA_KEY, &own, members),
-        (SERVER_HBA_KEY, &config.server_hba.get(), None),
-    ] {
+    for (key, lines) in [(HBA_KEY, &own), (SERVER_HBA_KEY, &config.server_hba.get())] {
         let refused = |error: HbaError| ConfigError::refused(key, error.to_string());
-        lint_hba(lines, members).map_err(refused)?;
+        lint_hba(lines).map_err(refused)?;
         for line in access_lines(&lines.join("\n")).iter().filter(|_| is_new) {
             check_visible(line)
                 .map_err(|why| ConfigError::refused(key, format!("`{line}` {why}")))?;
@@ -289,12 +278,13 @@ pub(crate) fn check_hba(
 }
 
 /// Validates the HBA and ident lines in a new cluster's initial settings.
-pub(crate) fn check_initial(
-    initial: &Settings,
-    members: Option<&[HbaAddress]>,
-) -> Result<(), ConfigError> {
+pub(crate) fn check_initial(initial: &Settings) -> Result<(), ConfigError> {
+    if !initial.client_addresses {
+        let why = "proxy.client_addresses cannot be turned off; to match every client, use `all` as the address of a rule";
+        return Err(ConfigError::refused("initial", why.to_owned()));
+    }
     let hba = initial.lines_of(HBA_PREFIX);
-    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line, members)));
+    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line)));
     let ident = initial.lines_of(IDENT_PREFIX);
     let ident = ident.map(|(key, line)| (key, line, check_shared_ident(line)));
     for (key, line, checked) in hba.chain(ident) {
@@ -302,18 +292,6 @@ pub(crate) fn check_initial(
         checked.map_err(refused)?;
     }
     Ok(())
-}
-
-/// The hosts that members will have.
-pub(crate) fn members(
-    peers: &PeerList,
-    advertised: &Advertised,
-) -> Result<Vec<HbaAddress>, ConfigError> {
-    let own = [&advertised.raft, &advertised.postgres];
-    let members = peers.iter().map(|(_, address)| address).chain(own);
-    let members = members.map(|address| address.host().parse::<HbaAddress>());
-    let members: Result<_, _> = members.collect();
-    members.map_err(|error: HbaAddressError| ConfigError::refused(HBA_KEY, error.to_string()))
 }
 
 #[cfg(test)]

@@ -1,12 +1,8 @@
 //! Disk-full protection: the free-space reserve, and the limits on WAL retention (decision 0042).
 
+pub use pgha_board::reserve::{MIN_FREE_BYTES, Reserve};
+
 use serde::{Deserialize, Serialize};
-
-const MIB: u64 = 1 << 20;
-
-/// PostgreSQL leaves this much free in addition to one WAL file, for the Raft store and a
-/// checkpoint's files.
-pub const MIN_FREE_BYTES: u64 = 4 * MIB;
 
 /// The free space on the fullest disk of a member's PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -25,43 +21,6 @@ impl FreeSpace {
     /// Whether tables can grow.
     pub const fn is_enough(&self) -> bool {
         matches!(self, Self::Enough)
-    }
-}
-
-/// The reserve on each disk. It has two equal halves: free space that tables may not use, and a
-/// reserve file with which the sidecar holds space against other applications.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reserve {
-    /// The minimum free-space reserve, in bytes.
-    pub free_min: u64,
-    /// The maximum free-space reserve, in bytes.
-    pub free_max: u64,
-}
-
-impl Reserve {
-    /// The free-space reserve is the disk size divided by this, within the limits.
-    pub const DISK_DIVISOR: u64 = 64;
-    /// The free-space reserve never exceeds the disk size divided by this, so that a small disk
-    /// stays usable.
-    pub const DISK_DIVISOR_MIN: u64 = 8;
-    /// A reserve that scales with the size of the disk.
-    pub const AUTO: Self = Self {
-        free_min: 64 * MIB,
-        free_max: 512 * MIB,
-    };
-
-    /// A reserve of this size, both halves together.
-    pub const fn fixed(bytes: u64) -> Self {
-        Self {
-            free_min: bytes / 2,
-            free_max: bytes / 2,
-        }
-    }
-
-    /// The free-space reserve for a disk of `total` bytes.
-    pub fn free_bytes(self, total: u64) -> u64 {
-        let reserve = (total / Self::DISK_DIVISOR).clamp(self.free_min, self.free_max);
-        reserve.min(total / Self::DISK_DIVISOR_MIN)
     }
 }
 
@@ -140,6 +99,8 @@ impl WalSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MIB: u64 = 1 << 20;
 
     const GIB: u64 = 1 << 30;
 

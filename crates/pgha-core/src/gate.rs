@@ -15,19 +15,10 @@ pub struct GateSetting {
     pub close_at: Mono,
 }
 
-/// Whether a byte may pass a gate that closes at `close_at`. Checked before every write of a
-/// session.
-///
-/// The clock is read last, immediately before the write, so that a process that was paused earlier
-/// finds the gate closed (P1). The read is skipped if it cannot matter: [`Mono::ZERO`] is always
-/// closed, and [`Mono::NEVER`] is open until the setting changes.
+/// Whether `deadline` is still ahead, by the rule that backends apply.
 #[inline]
-pub fn may_pass(close_at: Mono, now: impl FnOnce() -> Mono) -> bool {
-    match close_at {
-        Mono::ZERO => false,
-        Mono::NEVER => true,
-        close_at => now() < close_at,
-    }
+pub fn may_pass(deadline: Mono, now: impl FnOnce() -> Mono) -> bool {
+    pgha_board::gate::may_pass(deadline.as_nanos(), || now().as_nanos())
 }
 
 impl GateSetting {

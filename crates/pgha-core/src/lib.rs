@@ -2,8 +2,8 @@
 //! arithmetic and invariants. It uses no clock, randomness, I/O or runtime; callers pass those
 //! inputs as arguments.
 
-pub mod alias_address;
 pub mod backlog;
+pub mod clients;
 pub mod command;
 pub mod continuity;
 pub mod decide;

@@ -27,6 +27,12 @@ impl Layout {
         self.conf_dir.join("pg_hba.conf")
     }
 
+    /// The rules for PostgreSQL's own TCP port: all of them, and only those of the members.
+    pub fn direct_hba_files(&self) -> [PathBuf; 2] {
+        pgha_board::offer::DIRECT_RULES
+            .map(|suffix| crate::files::sibling(&self.hba_file(), suffix))
+    }
+
     /// The generated user name map.
     pub fn ident_file(&self) -> PathBuf {
         self.conf_dir.join("pg_ident.conf")

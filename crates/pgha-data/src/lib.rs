@@ -10,6 +10,7 @@ pub mod environment;
 pub mod existing;
 pub mod files;
 pub mod flush_test;
+pub mod free_space;
 pub mod installation;
 pub mod layout;
 pub mod marker;

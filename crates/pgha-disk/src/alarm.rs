@@ -13,7 +13,6 @@ use tokio::sync::watch;
 
 use crate::leftovers;
 use crate::policy::space::{AlarmLevel, Cleanup};
-use crate::preload::Preload;
 use crate::trend::{Trend, approximate_duration};
 use crate::volumes::{self, DATA, Measurement, STORE, TEMPORARY, bytes_below, has_postgres, holds};
 
@@ -42,18 +41,17 @@ pub(crate) async fn watch(
     sender: watch::Sender<Facts>,
 ) {
     let began = Instant::now();
-    let (mut watched, mut preload) = (BTreeMap::new(), Preload::default());
+    let mut watched = BTreeMap::new();
     while measured.changed().await.is_ok() {
         let (now, task_context) = (measured.borrow_and_update().clone(), Arc::clone(&node));
         let work = move || {
-            let mut facts = check_disks(&task_context, now, &mut watched, began.elapsed());
-            preload.report(&task_context, &mut facts);
-            (facts, (watched, preload))
+            let facts = check_disks(&task_context, now, &mut watched, began.elapsed());
+            (facts, watched)
         };
         let Ok((facts, kept)) = tokio::task::spawn_blocking(work).await else {
             return;
         };
-        (watched, preload) = kept;
+        watched = kept;
         sender.send_replace(facts);
     }
 }

@@ -13,7 +13,6 @@ mod alarm;
 mod leftovers;
 pub mod old_wal;
 mod policy;
-mod preload;
 mod reserve_file;
 pub mod sql;
 mod trend;

@@ -10,9 +10,9 @@ use nix::sys::statvfs::statvfs;
 use pgha_core::Lsn;
 use pgha_core::free_space::{FreeSpace, MIN_FREE_BYTES, Reserve, WalSpace};
 use pgha_core::report::Disk;
+use pgha_data::free_space;
 use pgha_data::segment_number;
 use pgha_node::context::Node;
-use pgha_reserve::free_space;
 
 use crate::reserve_file::ReserveFile;
 

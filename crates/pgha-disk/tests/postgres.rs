@@ -16,6 +16,7 @@ use nix::unistd::Pid;
 use pgha_core::Lsn;
 use pgha_core::free_space::Reserve;
 use pgha_disk::sql;
+use pgha_guard::{LeaseBoard, preload};
 
 use crate::common::{LIMIT, Node, execute, installation};
 
@@ -71,7 +72,10 @@ fn postgresql_starts_with_the_library_where_fallocate_is_missing() {
         command.arg(installation().binary("postgres"));
         command.args(["--single", "-c", "dynamic_shared_memory_type=posix", "-D"]);
         command.arg(&node.layout.data_dir).arg("postgres");
-        command.envs(pgha_reserve::install(directory, Reserve::AUTO).unwrap());
+        let board = LeaseBoard::create().unwrap();
+        board.gate().set_reserve(Some(Reserve::AUTO));
+        let inbox = preload::bind_inbox(directory).unwrap();
+        preload::load_into(&mut command, &board, inbox).unwrap();
         let output = command.stdin(Stdio::null()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     });

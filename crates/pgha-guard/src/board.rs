@@ -1,5 +1,5 @@
-//! The lease board: memory that the sidecar and its guard share, so that the guard knows the end of
-//! the lease even while the sidecar hangs.
+//! The lease board: memory that the sidecar shares with its guard and with PostgreSQL, so that they
+//! know the end of the lease even while the sidecar hangs.
 
 use std::ffi::c_void;
 use std::fs::File;
@@ -12,19 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
-use nix::sys::stat::fstat;
 use parking_lot::Mutex;
+use pgha_board::gate::{Server, Term};
+use pgha_board::{Board, SharedTerm};
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Mono};
 
-use crate::clock;
-
 const BOARD_BYTES: usize = size_of::<Words>();
-/// The board size of a sidecar that predates suspension. The later words are in the same page, and
-/// start as zero.
-const BOARD_BYTES_MIN: usize = std::mem::offset_of!(Words, suspend_at);
 /// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader
 /// wait longer.
 const READ_ATTEMPTS_MAX: u32 = 1000;
@@ -33,18 +30,17 @@ const LEASE_DEFAULT: Duration = Duration::from_millis(1500);
 /// What is in the shared memory. All times are `CLOCK_BOOTTIME` in nanoseconds.
 #[repr(C)]
 struct Words {
+    /// The part that PostgreSQL maps.
+    gate: Board,
     /// Odd while `epoch` and its deadlines are being written.
     sequence: AtomicU64,
     epoch: AtomicU64,
     kill_at: AtomicU64,
     lease: AtomicU64,
-    /// Unused. Preserves the next field's offset for guards of earlier versions.
-    _sidecar_stamp: AtomicU64,
     guard_heartbeat: AtomicU64,
     suspend_at: AtomicU64,
-    /// Zero: the tree is killed at `kill_at` instead of suspended.
     expire_at: AtomicU64,
-    /// One more than the last epoch whose tree has ended. Zero if the guard predates suspension.
+    /// One more than the last epoch whose tree has ended.
     first_live_epoch: AtomicU64,
 }
 
@@ -99,21 +95,22 @@ impl LeaseBoard {
             .map_err(step_error("sized"))?;
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
         fcntl(&file, FcntlArg::F_ADD_SEALS(seals)).map_err(step_error("sealed"))?;
-        let board = Self::map(OwnedFd::from(file))?;
+        let board = Self::take_over(OwnedFd::from(file))?;
         board.set_lease(LEASE_DEFAULT);
         Ok(board)
     }
 
-    /// Maps the board of a sidecar that connected to the guard's socket. Refuses a board that could
-    /// be truncated: the next read would then crash the guard, and PostgreSQL with it.
-    pub(crate) fn map_checked(fd: OwnedFd) -> io::Result<Self> {
-        let seals = fcntl(&fd, FcntlArg::F_GET_SEALS).map_err(step_error("recognised"))?;
-        let length = fstat(&fd).map_err(step_error("measured"))?.st_size;
-        let is_sealed = SealFlag::from_bits_truncate(seals).contains(SealFlag::F_SEAL_SHRINK);
-        if !is_sealed || usize::try_from(length).is_ok_and(|length| length < BOARD_BYTES_MIN) {
-            return Err(step_error("recognised")(nix::Error::EINVAL));
-        }
-        Self::map(fd)
+    /// Maps a board for the sidecar that this process is.
+    pub(crate) fn take_over(fd: OwnedFd) -> io::Result<Self> {
+        let board = Self::map(fd)?;
+        let words = board.words();
+        words
+            .gate
+            .sidecar
+            .store(std::process::id(), Ordering::SeqCst);
+        // The previous sidecar may have died in the middle of a write.
+        board.write_deadlines(Epoch::NONE, TreeDeadlines::kill_at(Mono::ZERO));
+        Ok(board)
     }
 
     /// Maps the board that another process made.
@@ -144,7 +141,41 @@ impl LeaseBoard {
         self.shared.fd.as_fd()
     }
 
-    /// Sets until when the tree of `epoch` may run. The guard sees an earlier deadline within L/10,
+    /// What PostgreSQL's backends read.
+    pub fn gate(&self) -> &Board {
+        &self.words().gate
+    }
+
+    /// Sets the term of the port's read-write or read-only sessions. Callers take turns.
+    pub fn set_term(&self, sessions: fn(&Board) -> &SharedTerm, term: Term) {
+        sessions(self.gate()).store(term);
+        self.wake_backends();
+    }
+
+    /// Tells the backends in which role the guard runs them.
+    pub fn set_server(&self, server: Server) {
+        if self.gate().server() != server {
+            self.gate().set_server(server);
+            self.wake_backends();
+        }
+    }
+
+    #[allow(unsafe_code)]
+    fn wake_backends(&self) {
+        let changes = &self.gate().changes;
+        changes.fetch_add(1, Ordering::SeqCst);
+        // SAFETY: the kernel only uses the address as a key.
+        unsafe {
+            libc::syscall(
+                libc::SYS_futex,
+                changes.as_ptr(),
+                libc::FUTEX_WAKE,
+                i32::MAX,
+            )
+        };
+    }
+
+    /// Sets until when the tree of `epoch` may run. Its backends see that at once. The guard sees an earlier deadline within L/10,
     /// at its next heartbeat; if that is too late, also send [`crate::GuardCommand::Empty`].
     ///
     /// Changes nothing if the board has a higher epoch: a late writer of an old epoch must not
@@ -155,22 +186,17 @@ impl LeaseBoard {
     /// the release right now.
     pub fn set_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) -> bool {
         let _lock = self.shared.writing.lock();
-        let words = self.words();
-        let before = (
-            words.epoch.load(Ordering::Relaxed),
-            words.kill_at.load(Ordering::Relaxed),
-        );
-        // A guard of an earlier version kills at the deadline without recording it here.
-        let old_guard_has_killed = || {
-            words.first_live_epoch.load(Ordering::Relaxed) == 0
-                && before.0 == epoch.0
-                && before.1 <= clock::now().as_nanos()
-        };
-        if epoch.0 < before.0 || old_guard_has_killed() {
+        if epoch.0 < self.words().epoch.load(Ordering::Relaxed) {
             return false;
         }
-        let sequence = words.sequence.load(Ordering::Relaxed);
-        words.sequence.store(sequence + 1, Ordering::Relaxed);
+        self.write_deadlines(epoch, tree);
+        !self.has_ended(epoch)
+    }
+
+    fn write_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) {
+        let words = self.words();
+        let sequence = words.sequence.load(Ordering::Relaxed) | 1;
+        words.sequence.store(sequence, Ordering::Relaxed);
         fence(Ordering::Release);
         words.epoch.store(epoch.0, Ordering::Relaxed);
         words
@@ -180,11 +206,12 @@ impl LeaseBoard {
         words
             .expire_at
             .store(tree.expire.as_nanos(), Ordering::Relaxed);
-        words.sequence.store(sequence + 2, Ordering::Release);
+        words.sequence.store(sequence + 1, Ordering::Release);
         // Pairs with the fence in `mark_ended`: either the guard sees these deadlines, or this sees
         // its mark.
         fence(Ordering::SeqCst);
-        !self.has_ended(epoch) && !old_guard_has_killed()
+        let (id, until) = (epoch.0, tree.suspend.as_nanos());
+        self.set_term(|gate| &gate.lease, Term { id, until });
     }
 
     /// Whether the guard has seen the tree of `epoch` end.
@@ -211,13 +238,10 @@ impl LeaseBoard {
                 .map(|word| Mono::from_nanos(word.load(Ordering::Relaxed)));
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && before == words.sequence.load(Ordering::Relaxed) {
-                let tree = match expire {
-                    Mono::ZERO => TreeDeadlines::kill_at(kill),
-                    _ => TreeDeadlines {
-                        suspend,
-                        kill,
-                        expire,
-                    },
+                let tree = TreeDeadlines {
+                    suspend,
+                    kill,
+                    expire,
                 };
                 return Some(BoardDeadline { epoch, tree });
             }
@@ -292,17 +316,6 @@ mod tests {
     }
 
     #[test]
-    fn a_board_that_could_be_shortened_is_refused() {
-        let board = LeaseBoard::create().expect("made");
-        let passed = board.fd().try_clone_to_owned().expect("duplicated");
-        LeaseBoard::map_checked(passed).expect("a board");
-        let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-        let file = File::from(memfd_create("no-board", flags).expect("made"));
-        file.set_len(4096).expect("sized");
-        assert!(LeaseBoard::map_checked(file.into()).is_err());
-    }
-
-    #[test]
     fn a_lower_epoch_changes_nothing() {
         let board = LeaseBoard::create().expect("made");
         assert!(board.set_deadlines(Epoch(3), PAST));
@@ -322,19 +335,12 @@ mod tests {
     }
 
     #[test]
-    fn lapse_is_final_if_the_guard_does_not_support_suspension() {
-        let board = LeaseBoard::create().expect("made");
-        assert!(board.set_deadlines(Epoch(3), NEVER));
-        assert!(board.set_deadlines(Epoch(3), PAST));
-        assert!(!board.set_deadlines(Epoch(3), NEVER));
-        assert!(!board.set_deadlines(Epoch(3), NEVER));
-    }
-
-    #[test]
     fn interrupted_write_yields_no_deadline() {
         let board = LeaseBoard::create().expect("made");
         board.words().sequence.fetch_add(1, Ordering::Relaxed);
         assert_eq!(board.deadline(), None);
+        let next = LeaseBoard::take_over(board.fd().try_clone_to_owned().expect("duplicated"));
+        assert!(next.expect("mapped").deadline().is_some());
     }
 
     #[test]

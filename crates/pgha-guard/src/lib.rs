@@ -15,6 +15,7 @@ mod frame;
 mod guard;
 mod handle;
 mod message;
+pub mod preload;
 mod process;
 mod process_settings;
 mod stop;

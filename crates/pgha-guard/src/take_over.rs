@@ -103,8 +103,8 @@ pub(crate) enum SuccessorRequest {
     Retire(Retire),
 }
 
-/// Asks a standby's guard, whose sidecar is gone, to accept commands from this connection. The new
-/// sidecar attaches the descriptor of a new lease board, as the old one may be half written.
+/// Asks a standby's guard, whose sidecar is gone, to accept commands from this connection. The guard
+/// attaches the descriptor of the lease board to its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Adopt {
     /// The data directory of the new sidecar's PostgreSQL.
@@ -114,6 +114,9 @@ pub(crate) struct Adopt {
     /// The currently configured watchdog device.
     #[serde(default)]
     pub(crate) watchdog: Option<PathBuf>,
+    /// The [`pgha_board::VERSION`] that the running PostgreSQL must have.
+    #[serde(default)]
+    pub(crate) library: u32,
 }
 
 /// Asks a guard to stop its PostgreSQL, have its epoch released if it has one, and exit. The guard

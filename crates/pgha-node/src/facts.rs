@@ -38,6 +38,10 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
         };
         certificate = watched;
         let mut facts = of_disks.borrow().clone();
+        facts.is_preloaded = node
+            .server
+            .as_ref()
+            .is_some_and(|it| it.run.lock().postmaster.is_some());
         facts.warnings.extend(warnings);
         facts.warnings.extend(node.findings.warnings());
         if has_significant_change(&reported, &facts) && node.send(Event::Facts(facts.clone())) {

@@ -16,7 +16,6 @@ pub mod findings;
 #[cfg(test)]
 mod fixtures;
 pub mod formation;
-pub mod hba_reload;
 pub mod lag;
 pub mod latency;
 pub mod lease;

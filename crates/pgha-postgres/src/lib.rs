@@ -17,7 +17,7 @@ pub use dsn::Dsn;
 pub use initdb::{InitdbOptions, PostInit, initdb};
 pub use job::{Job, JobError, Progress};
 pub use remote::{LibpqTls, TlsStream, certificate_problem};
-pub use session::{Probe, Session, SessionError, SessionOptions, asks_for_password};
+pub use session::{Probe, Session, SessionError, SessionOptions};
 pub use source::{
     SourceError, SourceOptions, SourceProbe, advance_source_slot, check_source_login,
     drop_source_slot, probe_source,

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use pgha_core::alias_address::Clients;
+use pgha_core::clients::Clients;
 use pgha_data::config::hba_line::{Field, HbaLine, elements};
 use pgha_data::config::{ClientAuth, LocalNetworks, quote_literal};
 

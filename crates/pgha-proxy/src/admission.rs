@@ -1,14 +1,16 @@
 //! Whether this member's own replica may serve reads.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use pgha_board::gate::Term;
+use pgha_core::decide::STALE_READ_TIMEOUT;
 use pgha_core::{Epoch, Mono};
+use pgha_guard::{LeaseBoard, clock};
 use tokio::sync::Notify;
 
-use crate::gate::{BootClock, GateCell, Permit};
+use crate::gate::{GateCell, Permit};
 
 /// The request's epoch is lower than that of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,10 +21,10 @@ pub struct AdmissionRefused {
 }
 
 /// Admission of read-only sessions to the local replica. Withdrawing it disconnects them at once.
-/// Unlike the gate it has no deadline, because a stale read violates no invariant.
+///
+/// The sessions outlive the sidecar. They wait if no sidecar has confirmed the admission for
+/// [`STALE_READ_TIMEOUT`], and while a new one verifies the data.
 pub struct ReadOnlyAdmission {
-    /// A file that exists only while PostgreSQL is a standby.
-    signal_file: Option<Arc<Path>>,
     state: RwLock<State>,
     changed: Notify,
     /// See [`Self::is_advertised`], in nanoseconds.
@@ -32,6 +34,29 @@ pub struct ReadOnlyAdmission {
 struct State {
     epoch: Epoch,
     cell: Arc<GateCell>,
+    board: Option<LeaseBoard>,
+    /// The term of the previous sidecar's sessions, and until when they may wait.
+    inherited: Option<(u64, Mono)>,
+}
+
+impl State {
+    fn publish(&self, now: Mono) {
+        let term = match self.inherited {
+            Some((id, _)) => Term { id, until: 0 },
+            None if self.cell.is_closed() => Term::default(),
+            None => Term {
+                id: self.cell.term(),
+                until: (now + STALE_READ_TIMEOUT).as_nanos(),
+            },
+        };
+        if let Some(board) = self
+            .board
+            .as_ref()
+            .filter(|it| it.gate().readers.load() != term)
+        {
+            board.set_term(|board| &board.readers, term);
+        }
+    }
 }
 
 impl Default for ReadOnlyAdmission {
@@ -43,28 +68,27 @@ impl Default for ReadOnlyAdmission {
 impl ReadOnlyAdmission {
     /// Creates an admission that refuses all sessions until [`Self::set`] allows them.
     pub fn new() -> Self {
-        Self::build(None)
-    }
-
-    /// Creates an admission that also requires `file` to exist. PostgreSQL removes `standby.signal`
-    /// before a promoted server takes its first write, so no reader sees writes made after a manual
-    /// promotion.
-    pub fn with_signal_file(file: &Path) -> Self {
-        Self::build(Some(file.into()))
-    }
-
-    fn build(signal_file: Option<Arc<Path>>) -> Self {
-        let cell = GateCell::unlimited(Epoch::NONE, Arc::new(BootClock));
+        let cell = GateCell::for_readers(0);
         cell.kill();
         Self {
-            signal_file,
             state: RwLock::new(State {
                 epoch: Epoch::NONE,
                 cell: Arc::new(cell),
+                board: None,
+                inherited: None,
             }),
             changed: Notify::new(),
             advertised_until: AtomicU64::new(0),
         }
+    }
+
+    /// Publishes to the board of a new or adopted guard from now on.
+    pub fn attach(&self, board: &LeaseBoard) {
+        let (mut state, now) = (self.state.write(), clock::now());
+        let term = board.gate().readers.load().id;
+        state.inherited = (term != 0).then_some((term, now + STALE_READ_TIMEOUT));
+        state.board = Some(board.clone());
+        state.publish(now);
     }
 
     /// Sets until when load balancers may send reads here.
@@ -82,7 +106,7 @@ impl ReadOnlyAdmission {
     /// Admits or cuts the read-only sessions of the local replica. A new epoch alone cuts none: a
     /// replica goes on serving reads when the primary changes.
     pub fn set(&self, epoch: Epoch, allowed: bool) -> Result<(), AdmissionRefused> {
-        let mut state = self.state.write();
+        let (mut state, now) = (self.state.write(), clock::now());
         if epoch < state.epoch {
             return Err(AdmissionRefused {
                 asked: epoch,
@@ -90,19 +114,20 @@ impl ReadOnlyAdmission {
             });
         }
         state.epoch = epoch;
-        match (allowed, state.cell.is_closed()) {
-            (true, true) => {
-                // If the file is already missing, an operator removed it from a running standby,
-                // which has no effect before a restart.
-                let file = self.signal_file.clone().filter(|file| file.exists());
-                let cell = GateCell::unlimited(epoch, Arc::new(BootClock));
-                state.cell = Arc::new(cell.with_signal_file(file));
-            }
-            (false, false) => state.cell.kill(),
-            (true, false) | (false, true) => return Ok(()),
+        let inherited = state
+            .inherited
+            .take_if(|(_, until)| allowed || now >= *until);
+        let is_change = allowed == state.cell.is_closed();
+        if is_change && allowed {
+            let term = inherited.map_or_else(|| now.as_nanos(), |(term, _)| term);
+            state.cell = Arc::new(GateCell::for_readers(term));
+        } else if is_change {
+            state.cell.kill();
         }
-        drop(state);
-        self.changed.notify_one();
+        state.publish(now);
+        if is_change {
+            self.changed.notify_one();
+        }
         Ok(())
     }
 
@@ -129,20 +154,31 @@ impl ReadOnlyAdmission {
 
 #[cfg(test)]
 mod tests {
+    use pgha_board::gate::{Server, Verdict};
+
     use super::*;
 
     #[test]
-    fn nothing_passes_after_standby_signal_is_removed() {
-        let signal = tempfile::NamedTempFile::new().expect("a file");
-        let admission = ReadOnlyAdmission::with_signal_file(signal.path());
-        admission.set(Epoch(1), true).expect("the first order");
-        let present = admission.enter().expect("reads are admitted");
-        assert!(present.may_answer());
-        signal.close().expect("removed");
-        assert!(!present.may_answer(), "before the next order");
-        for allowed in [false, true] {
-            admission.set(Epoch(1), allowed).expect("the same epoch");
+    fn readers_of_the_previous_sidecar_wait_until_the_data_is_verified() {
+        let board = LeaseBoard::create().expect("made");
+        board.set_server(Server::Standby);
+        let [old, new] = [(); 2].map(|()| ReadOnlyAdmission::new());
+        old.attach(&board);
+        old.set(Epoch(1), true).expect("the first command");
+        let reader = old.enter().expect("admitted").client();
+        let verdict_at = |now: Mono| board.gate().verdict(reader, || false, || now.as_nanos());
+        assert_eq!(verdict_at(clock::now()), Verdict::Pass);
+        assert_eq!(verdict_at(clock::now() + STALE_READ_TIMEOUT), Verdict::Hold);
+
+        new.attach(&board);
+        for (allowed, expected) in [
+            (false, Verdict::Hold),
+            (true, Verdict::Pass),
+            (false, Verdict::End),
+            (true, Verdict::End),
+        ] {
+            new.set(Epoch(1), allowed).expect("the same epoch");
+            assert_eq!(verdict_at(clock::now()), expected);
         }
-        assert!(admission.cell().may_answer(), "it stayed a replica");
     }
 }

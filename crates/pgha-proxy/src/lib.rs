@@ -1,9 +1,9 @@
 //! The TCP proxy for applications: the read-write and read-only ports, the gate, the hold
 //! queue and the login queue.
 //!
-//! Every read-write byte passes the [`Gate`] of the primary's own sidecar, which reads the clock
-//! immediately before each write in either direction (invariant P1). Other members forward to that
-//! sidecar's port, never to its PostgreSQL, and send a [`Preamble`] first.
+//! A port hands its client's socket to the local PostgreSQL, whose backend then checks the [`Gate`]
+//! before each `send` and `recv` (invariant P1). Other members relay a client to the port of that
+//! member, never to its PostgreSQL, and send a [`Preamble`] first.
 //!
 //! The crate decides nothing: [`Routes`], the [`Gate`] and [`ReadOnlyAdmission`] control it.
 
@@ -15,14 +15,15 @@
 mod accept;
 mod admission;
 mod balance;
-mod client_map;
 mod gate;
 mod handshake;
 mod held;
 mod limits;
+mod local_sessions;
 mod login_queue;
 mod pooler_fence;
 mod ports;
+mod postmaster;
 mod preamble;
 mod protocol;
 mod relay;
@@ -35,12 +36,12 @@ mod stats;
 mod unreachable;
 
 pub use admission::{AdmissionRefused, ReadOnlyAdmission};
-pub use client_map::ClientMap;
 pub use gate::{BootClock, Clock, Gate, GateRefused};
 pub use handshake::proxy_header::write as proxy_header;
 pub use limits::{Limits, raise_file_limit};
 pub use pooler_fence::PoolerFence;
 pub use ports::{BindError, Listen, Ports, RunError};
+pub use postmaster::Postmaster;
 pub use preamble::{ClusterTag, OriginKey, Origins, PortKind, Preamble};
 pub use protocol::{FirstPacket, ProtocolError, error_response, parse_first_packet};
 pub use routes::{ReadOnlyAddress, ReadOnlyTarget, Route, Routes};

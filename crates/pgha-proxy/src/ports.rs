@@ -5,12 +5,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::accept::accept_loop;
-use crate::client_map::ClientMap;
 use crate::limits::Limits;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::PortKind;
@@ -56,7 +55,6 @@ pub struct Ports {
     pooler_fence: Arc<PoolerFence>,
     limits: Limits,
     stats: Arc<Stats>,
-    client_map: Option<Arc<ClientMap>>,
 }
 
 impl Ports {
@@ -85,7 +83,6 @@ impl Ports {
             pooler_fence: Arc::default(),
             stats: Arc::new(Stats::new(limits.workers.max(1))),
             limits,
-            client_map: None,
         })
     }
 
@@ -122,29 +119,18 @@ impl Ports {
         Arc::clone(&self.pooler_fence)
     }
 
-    /// Sets the map that records the client of each session with the local PostgreSQL.
-    pub fn set_client_map(&mut self, client_map: Arc<ClientMap>) -> Arc<ClientMap> {
-        Arc::clone(self.client_map.insert(client_map))
-    }
-
     /// The counters of the ports.
     pub fn stats(&self) -> Arc<Stats> {
         Arc::clone(&self.stats)
     }
 
     /// Serves until `shutdown`, on threads of its own. Then accepts no more connections, refuses
-    /// those that wait, gives the sessions [`shutdown_grace`](Limits::shutdown_grace) to reach
-    /// their next idle point, and resets the rest.
+    /// those that wait, gives forwarded sessions [`shutdown_grace`](Limits::shutdown_grace) to
+    /// reach their next idle point, and resets the rest. Sessions with this host's PostgreSQL go on.
     pub async fn run(self, wiring: Wiring, shutdown: CancellationToken) -> Result<(), RunError> {
         let runtime = ProxyRuntime::start(&self.stats, self.limits.workers);
         let runtime = runtime.map_err(RunError::Threads)?;
-        let shared = Shared::new(
-            wiring,
-            self.limits,
-            self.stats,
-            self.client_map,
-            self.pooler_fence,
-        );
+        let shared = Shared::new(wiring, self.limits, self.stats, self.pooler_fence);
         let shared = Arc::new(shared);
         let accept = |listener: Option<TcpListener>, port| {
             let (shared, workers) = (Arc::clone(&shared), runtime.workers().to_vec());
@@ -190,7 +176,8 @@ async fn stop(shared: &Shared, runtime: &ProxyRuntime) {
     while shared.connections() > 0 && Instant::now() < deadline {
         tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
-    // Cut the remaining sessions, and give the workers time to send the resets before they stop.
+    // Cut the forwarded sessions, and give the workers time to send the resets before they stop.
+    let [_, _, cells @ ..] = cells;
     cells.iter().for_each(|cell| cell.kill());
     runtime.wake_sessions();
     let deadline = Instant::now() + shared.limits.shutdown_grace;

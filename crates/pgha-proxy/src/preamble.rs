@@ -6,10 +6,9 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
-use pgha_core::alias_address::AliasMap;
 use pgha_core::{ClusterId, Epoch, Secret};
+use ring::aead::{self, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use sha2::{Digest, Sha256};
 
@@ -21,6 +20,8 @@ pub(crate) const PREAMBLE_BYTES: usize = 36;
 /// whole packet.
 const WITH_CLIENT_BYTES: usize = PREAMBLE_BYTES + 20 + MAC_BYTES;
 const MAC_BYTES: usize = 32;
+/// Version 3 adds a nonce and an encrypted cancel request instead.
+const WITH_CANCEL_BYTES_MIN: usize = PREAMBLE_BYTES + NONCE_LEN;
 
 /// Identifies a cluster on the wire: the first half of SHA-256 of the cluster id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ pub struct Preamble {
 
 impl Preamble {
     /// Encodes the preamble with the client's address, signed with `key`.
-    pub(crate) fn encode_with_client(&self, client: SocketAddr, key: &OriginKey) -> Vec<u8> {
+    pub fn encode_with_client(&self, client: SocketAddr, key: &OriginKey) -> Vec<u8> {
         let mut bytes = self.encode().to_vec();
         bytes[0..4].copy_from_slice(&(WITH_CLIENT_BYTES as u32).to_be_bytes());
         bytes[17] = 2;
@@ -81,6 +82,23 @@ impl Preamble {
         let mac = key.sign(&bytes);
         bytes.extend_from_slice(mac.as_ref());
         bytes
+    }
+
+    /// Encodes the preamble with a cancel request, whose key stays as secret as its client kept it.
+    pub(crate) fn encode_with_cancel(&self, request: &[u8], key: &OriginKey) -> Vec<u8> {
+        let mut header = self.encode();
+        let length = WITH_CANCEL_BYTES_MIN + request.len() + aead::MAX_TAG_LEN;
+        header[0..4].copy_from_slice(&(length as u32).to_be_bytes());
+        header[17] = 3;
+        let (nonce, mut sealed): ([u8; NONCE_LEN], _) = (rand::random(), request.to_vec());
+        key.cipher()
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::from(header),
+                &mut sealed,
+            )
+            .expect("a cancel request is short");
+        [&header[..], &nonce, &sealed].concat()
     }
 
     /// The bytes on the wire.
@@ -103,6 +121,7 @@ impl Preamble {
     pub(crate) fn decode(packet: &[u8]) -> Result<Self, &'static str> {
         match (packet.len(), packet.get(17)) {
             (PREAMBLE_BYTES, Some(1)) | (WITH_CLIENT_BYTES, Some(2)) => {}
+            (WITH_CANCEL_BYTES_MIN.., Some(3)) => {}
             (PREAMBLE_BYTES | WITH_CLIENT_BYTES, _) => return Err("unsupported version"),
             _ => return Err("wrong length"),
         }
@@ -122,34 +141,45 @@ impl Preamble {
         })
     }
 
-    /// Extracts the client's address from a decoded packet; `None` if it has none. Fails if the MAC
-    /// is invalid.
-    pub(crate) fn decode_client(
-        packet: &[u8],
-        key: &OriginKey,
-    ) -> Result<Option<SocketAddr>, InvalidMac> {
-        let Some((message, mac)) = packet.split_at_checked(WITH_CLIENT_BYTES - MAC_BYTES) else {
-            return Ok(None);
-        };
-        if !key.verify(message, mac) {
-            return Err(InvalidMac);
+    /// Returns what a decoded packet adds to the preamble, or `None` if that was not made with `key`.
+    pub(crate) fn open(packet: &[u8], key: &OriginKey) -> Option<Forwarded> {
+        let (header, rest) = packet.split_at_checked(PREAMBLE_BYTES)?;
+        match header[17] {
+            2 => {
+                let (message, mac) = packet.split_last_chunk::<MAC_BYTES>()?;
+                let (ip, rest) = rest.split_first_chunk::<16>()?;
+                let port = u16::from_be_bytes(*rest.first_chunk()?);
+                let client = (IpAddr::from(*ip).to_canonical(), port).into();
+                key.verify(message, mac)
+                    .then_some(Forwarded::Client(client))
+            }
+            3 => {
+                let (nonce, sealed) = rest.split_first_chunk()?;
+                let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+                let request = key
+                    .cipher()
+                    .open_in_place(nonce, Aad::from(header), &mut sealed);
+                Some(Forwarded::Cancel(request.ok()?.to_vec()))
+            }
+            _ => Some(Forwarded::Anonymous),
         }
-        let mut ip = [0; 16];
-        ip.copy_from_slice(&message[PREAMBLE_BYTES..PREAMBLE_BYTES + 16]);
-        let port = u16::from_be_bytes([message[PREAMBLE_BYTES + 16], message[PREAMBLE_BYTES + 17]]);
-        Ok(Some((IpAddr::from(ip).to_canonical(), port).into()))
     }
 }
 
-/// The preamble was not signed with the members' key.
-pub(crate) struct InvalidMac;
+/// What a member forwards.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Forwarded {
+    /// The connection of the client at this address.
+    Client(SocketAddr),
+    /// A cancel request that the client had encrypted.
+    Cancel(Vec<u8>),
+    /// Only an unencrypted cancel request may follow.
+    Anonymous,
+}
 
 /// How client addresses are preserved behind the proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
-    /// The alias addresses from which to connect to the local PostgreSQL. With `None`, the source
-    /// address does not identify the client.
-    pub aliases: Option<Arc<AliasMap>>,
     /// The key with which members sign the client addresses that they forward.
     pub key: Option<OriginKey>,
     /// Whether a standalone proxy sends client addresses in a PROXY header.
@@ -172,6 +202,14 @@ impl OriginKey {
     /// Computes the MAC of a message.
     pub(crate) fn sign(&self, message: &[u8]) -> hmac::Tag {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), message)
+    }
+
+    fn cipher(&self) -> LessSafeKey {
+        let key = UnboundKey::new(
+            &aead::CHACHA20_POLY1305,
+            self.sign(b"cancel requests").as_ref(),
+        );
+        LessSafeKey::new(key.expect("both have 32 bytes"))
     }
 
     pub(crate) fn verify(&self, message: &[u8], mac: &[u8]) -> bool {

@@ -25,8 +25,6 @@ pub(crate) const TOO_MANY_CONNECTIONS: &str = "53300";
 pub(crate) const READ_ONLY: &str = "25006";
 /// SQLSTATE `admin_shutdown`.
 pub(crate) const ADMIN_SHUTDOWN: &str = "57P01";
-/// SQLSTATE `transaction_resolution_unknown`.
-pub(crate) const TRANSACTION_RESOLUTION_UNKNOWN: &str = "08007";
 /// The answer to an SSLRequest or a GSSENCRequest that offers no encryption.
 pub(crate) const NO_ENCRYPTION: u8 = b'N';
 
@@ -46,6 +44,9 @@ pub enum FirstPacket {
     /// StartupMessage of any protocol version; the server checks the version.
     Startup,
 }
+
+/// A whole SSLRequest.
+pub(crate) const SSL_REQUEST_PACKET: [u8; 8] = (8 << 32 | SSL_REQUEST as u64).to_be_bytes();
 
 /// Why a client's first bytes are not PostgreSQL's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

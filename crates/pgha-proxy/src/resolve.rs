@@ -115,51 +115,6 @@ impl Cache {
     }
 }
 
-/// The reverse lookup cache is cleared at this size.
-const ADDRESSES_MAX: usize = 4096;
-/// `NI_NAMEREQD` of `netdb.h`: an address without a name is an error.
-const NAME_REQUIRED: i32 = 8;
-
-/// Client host names, for rules that match by name. As in PostgreSQL (manual, "The `pg_hba.conf`
-/// File"), a reverse lookup counts only if the name resolves back to the address.
-#[derive(Default)]
-pub(crate) struct HostNames(Mutex<HashMap<IpAddr, (Instant, Option<String>)>>);
-
-impl HostNames {
-    /// The forward-confirmed name of a host; `None` if it has none or the lookup times out.
-    pub(crate) async fn name_of(&self, address: IpAddr, limit: Duration) -> Option<String> {
-        if let Some((at, known)) = self.cached(address)
-            && at.elapsed() < CACHE_TTL
-        {
-            return known;
-        }
-        let found = timeout(limit, lookup(address)).await.unwrap_or_else(|_| {
-            tracing::debug!(%address, "reverse DNS lookup of the client address timed out");
-            None
-        });
-        let mut known = self.0.lock();
-        if known.len() >= ADDRESSES_MAX {
-            known.clear();
-        }
-        known.insert(address, (Instant::now(), found.clone()));
-        found
-    }
-
-    fn cached(&self, address: IpAddr) -> Option<(Instant, Option<String>)> {
-        let known = self.0.lock();
-        known.get(&address).cloned()
-    }
-}
-
-async fn lookup(address: IpAddr) -> Option<String> {
-    let asked = SocketAddr::new(address, 0);
-    let name = tokio::task::spawn_blocking(move || dns_lookup::getnameinfo(&asked, NAME_REQUIRED));
-    let (name, _) = name.await.ok()?.ok()?;
-    let mut addresses = tokio::net::lookup_host((name.clone(), 0)).await.ok()?;
-    let is_confirmed = addresses.any(|found| found.ip().to_canonical() == address);
-    is_confirmed.then_some(name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pgha_core::{Epoch, MemberName};
 
+use crate::postmaster::Postmaster;
 use crate::preamble::Origins;
 
 /// Everything that the ports need to know about the cluster. Replaced as a whole.
@@ -62,11 +63,8 @@ pub enum Route {
     Hold { why: String },
     /// There will be no primary: the cluster follows another one. Clients do not wait.
     Refuse { why: String },
-    /// This member is the primary; bytes pass its gate, whose epoch must be that of the routes.
-    Local {
-        /// Where the local PostgreSQL listens, over TCP: never the peer-authenticated socket.
-        postgres: SocketAddr,
-    },
+    /// This member is the primary; its gate must be open for the epoch of the routes.
+    Local { postgres: Postmaster },
     /// Another member is the primary: connections go to its sidecar's read-write port.
     Remote {
         member: MemberName,
@@ -103,7 +101,7 @@ pub struct ReadOnlyTarget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOnlyAddress {
     /// This member's own PostgreSQL, subject to [`ReadOnlyAdmission`](crate::ReadOnlyAdmission).
-    Local { postgres: SocketAddr },
+    Local { postgres: Postmaster },
     /// `host:port` of another sidecar's read-only port.
     Remote { address: String },
     /// A member's read-only port, as used by a standalone proxy.

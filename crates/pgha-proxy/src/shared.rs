@@ -1,7 +1,7 @@
 //! State shared by all connections of both ports, and the supervisor task that wakes them on
 //! changes.
 //!
-//! Safety does not depend on the supervisor: the check before each write stops the bytes. The
+//! Safety does not depend on the supervisor: the check in each backend stops the bytes. The
 //! supervisor only makes idle sessions terminate promptly too.
 
 use std::collections::HashMap;
@@ -16,14 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
-use crate::client_map::ClientMap;
-use crate::gate::{BootClock, Gate, GateCell, Permit};
+use crate::gate::{Gate, GateCell, Permit};
 use crate::held::HeldConnections;
 use crate::limits::{Limits, StartupLimit};
 use crate::login_queue::LoginQueue;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::ClusterTag;
-use crate::resolve::{HostNames, Resolver};
+use crate::resolve::Resolver;
 use crate::routes::{Route, Routes};
 use crate::runtime::ProxyRuntime;
 use crate::stats::Stats;
@@ -56,7 +55,6 @@ pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) stats: Arc<Stats>,
     pub(crate) resolver: Resolver,
-    pub(crate) names: HostNames,
     pub(crate) balancer: Balancer,
     pub(crate) startups: Arc<StartupLimit>,
     pub(crate) unreachable: Unreachable,
@@ -64,7 +62,6 @@ pub(crate) struct Shared {
     pub(crate) proxy_header_warnings: LogThrottle,
     /// Limits the warnings about a full login queue.
     pub(crate) queue_warnings: LogThrottle,
-    pub(crate) client_map: Option<Arc<ClientMap>>,
     pub(crate) held: HeldConnections,
     pub(crate) logins: LoginQueue,
     /// When each server last answered a login, by its name in messages.
@@ -86,10 +83,9 @@ impl Shared {
         wiring: Wiring,
         limits: Limits,
         stats: Arc<Stats>,
-        client_map: Option<Arc<ClientMap>>,
         pooler_fence: Arc<PoolerFence>,
     ) -> Self {
-        let remote = GateCell::unlimited(Epoch::NONE, Arc::new(BootClock));
+        let remote = GateCell::unlimited(Epoch::NONE);
         let startups = Arc::new(StartupLimit::new(limits.startups_per_address_max));
         Self {
             gate: wiring.gate,
@@ -106,15 +102,13 @@ impl Shared {
             startups,
             unreachable: Unreachable::default(),
             proxy_header_warnings: LogThrottle::default(),
-            client_map,
             resolver: Resolver::default(),
-            names: HostNames::default(),
             balancer: Balancer::default(),
             ticks: watch::Sender::new(0),
             freed: Notify::new(),
             open: AtomicU64::new(0),
             remote: Mutex::new(Arc::new(remote)),
-            unbound: Arc::new(GateCell::unlimited(Epoch::NONE, Arc::new(BootClock))),
+            unbound: Arc::new(GateCell::unlimited(Epoch::NONE)),
             stopping: AtomicBool::new(false),
         }
     }
@@ -149,7 +143,7 @@ impl Shared {
             Route::Hold { .. } | Route::Refuse { .. } | Route::Local { .. } => return,
         };
         if epoch > remote.epoch() && remote.is_closed() {
-            *remote = Arc::new(GateCell::unlimited(epoch, Arc::new(BootClock)));
+            *remote = Arc::new(GateCell::unlimited(epoch));
         } else if epoch > remote.epoch() {
             remote.set_epoch(epoch);
         }
@@ -260,11 +254,9 @@ pub(crate) async fn supervise(
     }
 }
 
-/// The state that controls established sessions: epoch, resumptions, and the closed, draining and
-/// silent flags.
-fn session_controls(shared: &Shared) -> [(Epoch, u64, [bool; 3]); 4] {
-    shared.cells().map(|cell| {
-        let controls = [cell.is_closed(), cell.is_draining(), cell.is_silent()];
-        (cell.epoch(), cell.resumptions(), controls)
-    })
+/// The state that controls established sessions: the term, and the closed and silent flags.
+fn session_controls(shared: &Shared) -> [(u64, [bool; 2]); 4] {
+    shared
+        .cells()
+        .map(|cell| (cell.term(), [cell.is_closed(), cell.is_silent()]))
 }

@@ -1,12 +1,12 @@
 //! Socket options, and the calls that need them.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener};
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
-use nix::sys::socket::{setsockopt, sockopt};
-use pgha_core::alias_address;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use nix::libc;
+use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -41,25 +41,6 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
-}
-
-/// Connects to the local PostgreSQL, from this address if one is given.
-pub(crate) async fn connect_local(
-    address: SocketAddr,
-    from: Option<Ipv4Addr>,
-    limit: Duration,
-) -> io::Result<TcpStream> {
-    let address = from.map_or(address, |_| alias_address::connect_address(address));
-    let socket = socket_for(address)?;
-    if let Some(from) = from {
-        // Otherwise bind would reserve a port exclusively for each of these many connections.
-        if let Err(error) = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true) {
-            // Emulators such as qemu-user lack it.
-            tracing::debug!(%error, "could not set IP_BIND_ADDRESS_NO_PORT");
-        }
-        socket.bind((from, 0).into())?;
-    }
-    connect(socket, address, limit).await
 }
 
 /// Connects to another member, with keepalives that detect its failure quickly.
@@ -110,12 +91,38 @@ async fn connect(socket: TcpSocket, address: SocketAddr, limit: Duration) -> io:
     }
 }
 
-/// Makes the coming close a reset, which discards what the kernel has not sent yet: replies that
-/// were not delivered when the gate shut must not be delivered afterwards.
-pub(crate) fn reset_on_close(stream: &TcpStream) {
-    if let Err(error) = SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
-        tracing::warn!(%error, "could not set SO_LINGER; closing the connection without a TCP reset");
+/// Resets the connection, even if another process has it open too. That discards what the kernel has
+/// not sent yet: replies that were not delivered when the gate shut must not be delivered afterwards.
+#[allow(unsafe_code)]
+pub(crate) fn reset(stream: &impl AsFd) {
+    let socket = SockRef::from(stream);
+    // SAFETY: zeros are a valid address of the family `AF_UNSPEC`.
+    let unspecified = unsafe { SockAddr::new(SockAddrStorage::zeroed(), 16) };
+    // Some kernels refuse this while a thread waits on the socket.
+    if socket.connect(&unspecified).is_err() {
+        let _ = socket.set_linger(Some(Duration::ZERO));
+        let _ = socket.shutdown(Shutdown::Both);
     }
+}
+
+/// The bytes that a connection has received, and those that its peer has acknowledged.
+#[allow(unsafe_code)]
+pub(crate) fn transferred_bytes(stream: &std::net::TcpStream) -> [u64; 2] {
+    // `struct tcp_info` up to `tcpi_bytes_received`.
+    let mut info = [0_u64; 17];
+    let (fd, mut len) = (stream.as_raw_fd(), size_of_val(&info) as libc::socklen_t);
+    // SAFETY: the kernel writes at most `len` bytes.
+    unsafe {
+        libc::getsockopt(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &raw mut len,
+        )
+    };
+    let [.., acknowledged, received] = info;
+    [received, acknowledged]
 }
 
 fn keepalive(idle: Duration, interval: Duration, probes: u32) -> TcpKeepalive {

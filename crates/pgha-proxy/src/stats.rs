@@ -1,6 +1,9 @@
 //! The counters of the ports, for `/metrics`.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::local_sessions::LocalSessions;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
@@ -9,6 +12,7 @@ macro_rules! counters {
         pub struct Stats {
             $($(#[$doc])* pub $name: AtomicU64,)*
             lanes: Box<[ByteCounters]>,
+            pub(crate) local: LocalSessions,
         }
 
         impl Stats {
@@ -16,6 +20,7 @@ macro_rules! counters {
                 Self {
                     $($name: AtomicU64::new(0),)*
                     lanes: (0..workers).map(|_| ByteCounters::default()).collect(),
+                    local: LocalSessions::default(),
                 }
             }
 
@@ -52,10 +57,8 @@ counters! {
     rejected_total,
     /// Sessions reset because the gate closed, the epoch ended or admission was withdrawn.
     cut_total,
-    /// Sessions closed outside a transaction for a handover.
+    /// Forwarded sessions closed outside a transaction because the ports stopped.
     drained_total,
-    /// Sessions closed because the wait of a commit for the replicas was cancelled.
-    unconfirmed_total,
     /// Sessions that other sidecars forwarded to this one.
     forwarded_in_total,
     /// Forwarded connections that were refused: other epoch, gate shut, other cluster.
@@ -90,14 +93,18 @@ impl ByteCounters {
 }
 
 impl Stats {
-    /// Bytes passed from clients to servers.
-    pub fn bytes_to_server_total(&self) -> u64 {
-        self.sum(|lane| &lane.to_server)
+    /// The bytes from clients and to clients.
+    pub fn bytes_total(&self) -> [u64; 2] {
+        let [to_server, to_client] = self.local.bytes();
+        [
+            to_server + self.sum(|lane| &lane.to_server),
+            to_client + self.sum(|lane| &lane.to_client),
+        ]
     }
 
-    /// Bytes passed from servers to clients.
-    pub fn bytes_to_client_total(&self) -> u64 {
-        self.sum(|lane| &lane.to_client)
+    /// The addresses with the most sessions on this host's PostgreSQL, and how many they have.
+    pub fn busiest_clients(&self, max: usize) -> Vec<(IpAddr, u64)> {
+        self.local.busiest(max)
     }
 
     fn sum(&self, counter: impl Fn(&ByteCounters) -> &AtomicU64) -> u64 {

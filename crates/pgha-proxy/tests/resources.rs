@@ -1,4 +1,4 @@
-//! Memory of idle and of blocked sessions. Sockets of this process are the kernel's memory, so
+//! Memory of idle and of blocked relays. Sockets of this process are the kernel's memory, so
 //! what grows here is the proxy's.
 
 #[path = "ports/common/mod.rs"]
@@ -70,7 +70,7 @@ async fn an_idle_session_costs_little() {
     let _alone = MEMORY.lock().await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let rig = Rig::start();
-    rig.serve(1, listener.local_addr().unwrap());
+    rig.relay_to(listener.local_addr().unwrap());
     let port = rig.read_write;
     // Warm: threads, shared buffers and allocator arenas exist once, however many sessions.
     let _warm = open_sessions(&listener, port, 20);
@@ -82,11 +82,11 @@ async fn an_idle_session_costs_little() {
     let each = resident_bytes().saturating_sub(before) / SESSIONS;
     println!("resident memory for each of {SESSIONS} idle sessions: {each} bytes");
     assert!(each < BYTES_PER_SESSION_MAX, "{each} bytes a session");
-    rig.gate.close();
+    rig.route(|routes| routes.session_epoch = pgha_core::Epoch(2));
     for mut client in sessions.into_iter().next().unwrap() {
         assert!(
             client.read(&mut [0]).is_err(),
-            "a session survived the gate"
+            "a session survived its epoch"
         );
     }
     rig.stop().await;
@@ -101,7 +101,7 @@ async fn a_slow_client_applies_backpressure() {
     let _alone = MEMORY.lock().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = Rig::start();
-    rig.serve(1, listener.local_addr().unwrap());
+    rig.relay_to(listener.local_addr().unwrap());
     let mut client = Client::begin_login(rig.read_write).await;
     let (mut server, _) = with_timeout(listener.accept()).await.unwrap();
     // Left unread, it would make the server's close a reset.
@@ -116,7 +116,7 @@ async fn a_slow_client_applies_backpressure() {
             server.write_all(&sending).await.unwrap();
         }
     });
-    wait_until("the first bytes", || rig.stats.bytes_to_client_total() > 0).await;
+    wait_until("the first bytes", || rig.stats.bytes_total()[1] > 0).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!sender.is_finished(), "the server was not held back");
     let growth = resident_bytes().saturating_sub(before);

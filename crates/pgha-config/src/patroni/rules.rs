@@ -4,14 +4,12 @@ use std::path::Path;
 
 use pgha_core::settings::IDENT_PREFIX;
 use pgha_data::config::check_shared_ident;
-use pgha_data::existing::{access_lines, read_access, rules_behind_proxy, rules_by_address};
+use pgha_data::existing::{access_lines, read_access, rules_by_address};
 
 use super::merged::DYNAMIC_CONFIG_FILE;
 use super::translator::Translator;
-use crate::resolver::parse_bool;
 
 const HBA: &str = "postgresql.pg_hba";
-const BY_ADDRESS: &str = "proxy.client_addresses";
 const IDENT: &str = "postgresql.pg_ident";
 /// Patroni adds these to what `initdb` writes, where nothing else gives rules.
 const BOOTSTRAP_HBA: &str = "bootstrap.pg_hba";
@@ -23,23 +21,12 @@ pub(super) fn translate(file: &mut Translator) {
     let ident = lines(file, IDENT, "postgresql.parameters.ident_file", None);
     refuse_per_role_rules(file, IDENT, &ident);
 
-    let rules = match file.setting(BY_ADDRESS).map(parse_bool) {
-        Some(Ok(false)) => rules_behind_proxy(&hba),
-        _ => rules_by_address(&hba),
-    };
-    for (line, why) in rules.dropped() {
+    for (line, why) in rules_by_address(&hba).dropped() {
         let hint = "replace it with equivalent lines or firewall rules";
         file.refuse(HBA, format!("`{line}` is not supported: {why}; {hint}"));
     }
-    if !rules.widened.is_empty() {
-        let lines = rules.widened.join("`, `");
-        let why = "pgha's ports hide client addresses, so these lines allow their users to connect from any address";
-        file.warn_unsupported(HBA, format!("{why}: `{lines}`"));
-    }
     if !hba.is_empty() {
         file.set_key_items("postgres.server_hba", hba);
-        // Otherwise a line for one network would admit its users from everywhere.
-        file.set_initial(HBA, BY_ADDRESS, "true");
     }
     for (index, line) in ident.iter().enumerate() {
         match check_shared_ident(line) {

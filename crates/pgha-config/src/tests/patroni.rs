@@ -219,29 +219,6 @@ fn hba_rules_are_read_from_every_location() {
     }
     let local = load(PEERS, &[], "postgresql: {pg_hba: [local all all trust]}").expect("accepted");
     assert_eq!(local.postgres.server_hba.get(), ["local all all trust"]);
-    let narrow = "postgresql: {pg_hba: [host all app 10.0.0.0/8 md5]}";
-    let config = load(PEERS, &[], narrow).expect("accepted");
-    assert_eq!(config.client_addresses, Some(true));
-    let flags = format!("{PEERS} --initial proxy.client_addresses=false");
-    let narrow = load(&flags, &[], narrow).expect("accepted");
-    assert!(warnings(&narrow).contains("`host all app 10.0.0.0/8 md5`"));
-}
-
-/// `patronictl edit-config` changes the dynamic configuration, not the file.
-#[test]
-fn dynamic_config_overrides_bootstrap_dcs() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let agreed =
-        r#"{"synchronous_mode": "quorum", "postgresql": {"pg_hba": ["host a a all md5"]}}"#;
-    std::fs::write(dir.path().join("patroni.dynamic.json"), agreed).expect("written");
-    let file = format!(
-        "bootstrap: {{dcs: {{postgresql: {{pg_hba: [host all all all md5]}}}}}}\n\
-         postgresql: {{data_dir: {}}}",
-        dir.path().display()
-    );
-    let config = load(PEERS, &[], &file).expect("accepted");
-    assert_eq!(config.initial.sync_mode, SyncMode::Sync);
-    assert_eq!(config.postgres.server_hba.get(), ["host a a all md5"]);
 }
 
 #[test]
@@ -364,10 +341,8 @@ fn settings_by_flag_are_added_to_those_of_the_file() {
     let config = load(&format!("{PEERS} {given}"), &[], &file).expect("accepted");
     assert_eq!(config.initial.sync_mode, SyncMode::Sync);
     assert_eq!(config.initial.postgres_parameters["max_connections"], "300");
-    assert_eq!(config.client_addresses, Some(true));
-    assert!(!warnings(&config).contains("from any address"));
     let flags = format!("{PEERS} --initial proxy.client_addresses=false");
-    load(&flags, &[], &file).expect_err("the ports would hide that address");
+    load(&flags, &[], &file).expect_err("it cannot be turned off");
 }
 
 #[test]

@@ -33,9 +33,6 @@ pub struct Standbys {
     pub caught_up: BTreeSet<MemberName>,
     /// The standbys whose walsender streams.
     pub connected: BTreeSet<MemberName>,
-    /// How many commits of this epoch it has seen whose wait for standbys was cancelled.
-    #[serde(skip_serializing_if = "crate::member::is_zero")]
-    pub unconfirmed: u64,
     /// The server-wide `synchronous_commit` that PostgreSQL runs with. Absent until it has been
     /// read.
     #[serde(skip_serializing_if = "Option::is_none")]

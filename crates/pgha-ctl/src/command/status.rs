@@ -35,7 +35,7 @@ pub(crate) fn text(status: &Status) -> String {
     let mut notes = Vec::from_iter(status.operations.iter().map(operation));
     notes.extend(findings(status));
     let hiccups = status.members.iter().filter_map(hiccups);
-    let guarantee = describe_sync(status).filter(|_| is_sync_healthy(status));
+    let guarantee = describe_sync(status).filter(|_| status.sync.keeps_commits);
     notes.extend(
         guarantee
             .into_iter()
@@ -183,10 +183,6 @@ pub(super) fn problems(status: &Status) -> Vec<String> {
     findings(status).into_iter().map(sentence).collect()
 }
 
-const fn is_sync_healthy(status: &Status) -> bool {
-    status.sync.keeps_commits && status.sync.unconfirmed == 0
-}
-
 /// Returns the members' findings. Identical ones appear once, with all their members.
 fn grouped_findings(status: &Status) -> Vec<(String, &Trouble)> {
     let mut found: Vec<(String, &Trouble)> = Vec::new();
@@ -223,7 +219,7 @@ fn findings(status: &Status) -> Vec<Finding> {
         let (reason, detail) = (member.reason.as_deref(), member.detail.as_deref());
         explain_reason(&member.name, Some(&member.name), reason, detail)
     }));
-    let degraded = describe_sync(status).filter(|_| !is_sync_healthy(status));
+    let degraded = describe_sync(status).filter(|_| !status.sync.keeps_commits);
     let notices = status.notices.iter();
     let notices = notices.map(|notice| format!("{}: {notice}", status.cluster));
     found.extend(
@@ -278,17 +274,13 @@ fn describe_sync(status: &Status) -> Option<String> {
     if sync.mode == "sync" && sync.receiver.is_none() && data_members.count() == 1 {
         return None;
     }
-    let unconfirmed = match sync.unconfirmed {
-        0 => String::new(),
-        count => format!("; commits that stopped waiting and may be lost: {count}"),
-    };
     let receiver = sync.receiver.as_ref();
     let receiver = receiver.map_or_else(String::new, |receiver| format!(" and for {receiver}"));
     if !sync.keeps_commits && !sync.standbys.is_empty() {
         let names = sync.standbys.join(", ");
         return Some(format!(
             "{cluster}: synchronous replication is starting: commits wait for {names}{receiver}, but \
-             a failover may lose data until they have caught up{unconfirmed}"
+             a failover may lose data until they have caught up"
         ));
     }
     if !sync.keeps_commits {
@@ -301,14 +293,14 @@ fn describe_sync(status: &Status) -> Option<String> {
             format!(" (commits wait only for {receiver})")
         });
         return Some(format!(
-            "{cluster}: no synchronous standby{but}, so a failover may lose data: {behind}{unconfirmed}"
+            "{cluster}: no synchronous standby{but}, so a failover may lose data: {behind}"
         ));
     }
     let (count, names) = (sync.count, sync.standbys.join(", "));
     let since = sync.since.as_ref();
     let since = since.map_or_else(String::new, |since| format!(" (since {since})"));
     Some(format!(
-        "{cluster}: synchronous replication is active{since}: each commit waits for {count} of {names}{receiver}{unconfirmed}"
+        "{cluster}: synchronous replication is active{since}: each commit waits for {count} of {names}{receiver}"
     ))
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
-use pgha_core::alias_address::Clients;
+use pgha_core::clients::Clients;
 
 use super::hba_line::HbaLine;
 
@@ -55,16 +55,6 @@ impl HbaAddress {
         match self {
             Self::Network(network) => network.to_string(),
             Self::Name(_) => "all".to_owned(),
-        }
-    }
-
-    /// Whether some address is in both. A name may stand for any address.
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Network(one), Self::Network(other)) => {
-                one.contains(other) || other.contains(one)
-            }
-            (Self::Name(_), _) | (_, Self::Name(_)) => true,
         }
     }
 }
@@ -155,15 +145,12 @@ impl HbaLine<'_> {
     }
 }
 
-/// Returns true if a line matches only clients at specific addresses.
+/// Returns true if a line's address decides which clients of the ports it matches.
 pub fn is_address_restricted(line: &str) -> bool {
     let Ok(Some(rule)) = HbaLine::parse(line) else {
         return false;
     };
-    let keywords = ["all", "samehost", "samenet"];
-    let place = rule.address_and_mask();
-    let is_any =
-        keywords.contains(&place.as_str()) || ["0.0.0.0/0", "::/0"].contains(&place.as_str());
+    let is_any = ["all", "0.0.0.0/0", "::/0"].contains(&rule.address_and_mask().as_str());
     rule.address.is_some() && !is_any && rule.databases.text != "replication"
 }
 
@@ -233,20 +220,5 @@ mod tests {
             "n1:5432",
         ];
         assert_eq!(bad.iter().find(|text| is_address(text)), None);
-    }
-
-    #[test]
-    fn detects_overlapping_networks() {
-        for (one, other, expected) in [
-            ("10.0.0.0/8", "10.1.2.3", true),
-            ("10.1.2.3", "10.0.0.0/8", true),
-            ("0.0.0.0/0", "10.1.2.3", true),
-            ("10.0.0.0/24", "10.0.1.0/24", false),
-            ("::/0", "10.0.0.1", false),
-            ("::/0", "fd00::1", true),
-        ] {
-            let [one, other] = [one, other].map(|text| text.parse::<HbaAddress>().unwrap());
-            assert_eq!(one.overlaps(&other), expected, "{one:?} {other:?}");
-        }
     }
 }

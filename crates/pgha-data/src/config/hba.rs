@@ -2,17 +2,15 @@
 
 use std::fs;
 use std::io;
-use std::sync::Arc;
 
-use pgha_core::alias_address::AliasRange;
+use pgha_core::clients::POOLED;
 
+use super::client_auth::ClientAuth;
 use super::clients::{HbaAddress, LocalNetworks};
+use super::direct_rules::without_other_hosts;
 use super::hba_line::HbaLine;
-use super::hba_lint::{HbaError, lint_hba};
-use super::port_rules::ClientAuth;
-use super::port_rules::{HostRules, PortRules};
+use super::hba_lint::lint_hba;
 use super::quote::{QuoteError, quote_hba, reject_control_chars};
-use super::server_rules::rules_behind_proxy;
 use crate::Layout;
 use crate::files::{At, FileError, write_atomically};
 
@@ -36,8 +34,7 @@ pub struct HbaOptions {
     pub members: Vec<HbaAddress>,
     /// Members must connect with TLS.
     pub require_tls: bool,
-    /// Whether direct connections from other hosts are allowed (`postgres.direct`). Such sessions
-    /// bypass the gate.
+    /// Whether direct connections from other hosts are allowed (`postgres.direct`).
     pub direct: bool,
     /// How clients of the proxy ports authenticate.
     pub client_auth: ClientAuth,
@@ -50,9 +47,8 @@ pub struct HbaOptions {
     pub user_lines: Vec<String>,
     /// The rules that the server had without pgha. A client that matches none of them is rejected.
     pub server_lines: Vec<String>,
-    /// Set if proxy clients are matched by their real addresses. With `None` they appear to come
-    /// from this host.
-    pub local_networks: Option<LocalNetworks>,
+    /// The addresses of this host.
+    pub local_networks: LocalNetworks,
     /// User lines for `pg_ident.conf`.
     pub ident_lines: Vec<String>,
     /// Validated `pg_hba.conf` lines from the cluster settings.
@@ -61,36 +57,58 @@ pub struct HbaOptions {
     pub shared_maps: Vec<String>,
 }
 
-/// Writes both files. They take effect at the next start or reload. `ports` holds the rules for
-/// proxy clients, if these are matched by their real addresses.
-pub fn write_authentication(
-    layout: &Layout,
-    options: &HbaOptions,
-    ports: &[Arc<PortRules>],
-) -> Result<(), FileError> {
+const HEADER: &str = "# Written by pgha and replaced at every change.";
+
+/// Writes the files. Those for PostgreSQL's own port take effect at once, and the others at the
+/// next start or reload.
+pub fn write_authentication(layout: &Layout, options: &HbaOptions) -> Result<(), FileError> {
     fs::create_dir_all(&layout.conf_dir).at("create", &layout.conf_dir)?;
-    let (hba, ident) = (layout.hba_file(), layout.ident_file());
-    let rules = options.render_hba(ports).at("write", &hba)?;
-    write_atomically(&hba, rules.as_bytes())?;
+    let [direct, members] = layout.direct_hba_files();
+    for (file, lines) in [
+        (members, options.member_rules()),
+        (direct, options.direct_rules()),
+        (layout.hba_file(), options.port_rules()),
+    ] {
+        let text = lines.and_then(|lines| render(&lines)).at("write", &file)?;
+        write_atomically(&file, text.as_bytes())?;
+    }
+    let ident = layout.ident_file();
     let map = options.render_ident().at("write", &ident)?;
     write_atomically(&ident, map.as_bytes())
 }
 
+fn render(lines: &[String]) -> io::Result<String> {
+    let mut text = format!("{HEADER}\n");
+    for line in lines {
+        text.push_str(reject_control_chars(line)?);
+        text.push('\n');
+    }
+    Ok(text)
+}
+
+/// The default rules for clients at `address`. Backups and standby clusters connect with a
+/// replication role, which always needs a password.
+fn default_rules(address: &str, method: ClientAuth) -> [String; 2] {
+    [
+        format!("host all all {address} {method}"),
+        format!(
+            "host replication all {address} {}",
+            method.require_password()
+        ),
+    ]
+}
+
+/// The first line that matches decides. So pgha's own lines come first in each file: no line of a
+/// user can lock pgha out, or let the replication role in from elsewhere.
 impl HbaOptions {
-    /// The first line that matches decides. So pgha's own lines come first: no line of a user
-    /// can lock pgha out, or let the replication role in from elsewhere.
-    fn render_hba(&self, ports: &[Arc<PortRules>]) -> io::Result<String> {
-        let members = self
-            .local_networks
-            .is_none()
-            .then_some(self.members.as_slice());
-        lint_hba(&self.user_lines, members)?;
+    /// The rules for the socket, and for the clients of pgha's ports.
+    fn port_rules(&self) -> io::Result<Vec<String>> {
+        lint_hba(&self.user_lines)?;
         let (own, superuser) = (quote_hba(SIDECAR_ROLE)?, quote_hba(&self.superuser)?);
         let replication = quote_hba(&self.replication_user)?;
         let mut lines = vec![
-            "# Written by pgha and replaced at every change.".to_owned(),
+            "# PostgreSQL's own TCP port has its rules in pg_hba.conf.direct.".to_owned(),
             format!("local all,replication {own} peer map=pgha"),
-            format!("host all,replication {own} all reject"),
         ];
         let socket_rules = self.socket_rules();
         let trusts_all = socket_rules
@@ -99,8 +117,39 @@ impl HbaOptions {
         if !(self.local_trust && (self.has_sidecar_role || trusts_all)) {
             lines.push(format!("local all,replication {superuser} peer map=pgha"));
         }
+        lines.push(format!("local all,replication {replication} reject"));
+        lines.push(format!(
+            "host all,replication {own},{replication} all reject"
+        ));
+        lines.extend(socket_rules);
+        let has_defaults = self.server_lines.is_empty();
+        // Roles may have an MD5 or a SCRAM password.
+        let pooled = if has_defaults {
+            self.client_auth
+        } else {
+            ClientAuth::Md5
+        };
+        lines.extend(default_rules(
+            &format!("{POOLED}/32"),
+            pooled.max(ClientAuth::Md5),
+        ));
+        lines.push("# The users' rules.".to_owned());
+        lines.extend(self.lines());
+        if has_defaults {
+            lines.push("# The default rules.".to_owned());
+            lines.push("local all all peer map=pgha".to_owned());
+            lines.extend(default_rules("all", self.client_auth));
+        }
+        Ok(lines)
+    }
+
+    /// The rules by which the members log in to PostgreSQL's own port. They alone apply while
+    /// PostgreSQL rejects a user's rule, so that replication goes on.
+    fn member_rules(&self) -> io::Result<Vec<String>> {
+        let (own, replication) = (quote_hba(SIDECAR_ROLE)?, quote_hba(&self.replication_user)?);
         let host = if self.require_tls { "hostssl" } else { "host" };
         let source_role = self.source_user.as_deref().map(quote_hba).transpose()?;
+        let mut lines = vec![format!("host all,replication {own} all reject")];
         for address in &self.members {
             let address = address.field();
             let roles = [Some(&replication), source_role.as_ref()];
@@ -111,43 +160,27 @@ impl HbaOptions {
                 lines.push(format!("{host} all {role} {address} scram-sha-256"));
             }
         }
-        lines.push(format!("local all,replication {replication} reject"));
-        for line in &socket_rules {
-            lines.push(reject_control_chars(line)?.to_owned());
-        }
         lines.push(format!("host all,replication {replication} all reject"));
-        let users = match &self.local_networks {
-            Some(own) => {
-                lines.extend(ports.iter().map(|rules| rules.text.trim_end().to_owned()));
-                lines.push("# Connections to PostgreSQL's own port.".to_owned());
-                let all = self.lines();
-                HostRules::read(&all, own)?.for_direct_port(own, self.direct)
+        Ok(lines)
+    }
+
+    /// The rules for PostgreSQL's own port.
+    fn direct_rules(&self) -> io::Result<Vec<String>> {
+        let mut lines = self.member_rules()?;
+        for line in self.lines() {
+            match self.direct {
+                true => lines.push(line),
+                false => lines.extend(without_other_hosts(&line, &self.local_networks)),
             }
-            None => {
-                let translated = rules_behind_proxy(&self.server_lines).lines;
-                let own = self.user_lines.iter().chain(&translated);
-                own.chain(&self.shared_lines).cloned().collect()
-            }
-        };
-        for line in &users {
-            lines.push(reject_control_chars(line)?.to_owned());
         }
-        if self.local_networks.is_some() && !self.server_lines.is_empty() {
-            return Ok(lines.join("\n") + "\n");
+        if self.server_lines.is_empty() {
+            lines.extend(default_rules("samehost", self.client_auth));
+            lines.extend(
+                self.direct
+                    .then(|| "host all all all scram-sha-256".to_owned()),
+            );
         }
-        lines.push("# What remains.".to_owned());
-        lines.push("local all all peer map=pgha".to_owned());
-        lines.push(format!("host all all samehost {}", self.client_auth));
-        // Backups and standby clusters connect through the proxy with a replication role, which
-        // always needs a password.
-        lines.push(format!(
-            "host replication all samehost {}",
-            self.client_auth.require_password()
-        ));
-        if self.direct {
-            lines.push("host all all all scram-sha-256".to_owned());
-        }
-        Ok(lines.join("\n") + "\n")
+        Ok(lines)
     }
 
     /// With `local_trust`, the rules that decide every login over the socket.
@@ -172,16 +205,9 @@ impl HbaOptions {
         lines.chain(&self.shared_lines).cloned().collect()
     }
 
-    /// The rules for proxy clients that are matched by their real addresses.
-    pub fn port_rules(&self, turn: AliasRange) -> Result<PortRules, HbaError> {
-        let own = self.local_networks.clone().unwrap_or_default();
-        let others = self.server_lines.is_empty().then_some(self.client_auth);
-        HostRules::read(&self.lines(), &own)?.for_proxy(turn, others)
-    }
-
     fn render_ident(&self) -> Result<String, QuoteError> {
         let mut text = format!(
-            "# Written by pgha and replaced at every change.\npgha {user} {}\npgha {user} {}\n",
+            "{HEADER}\npgha {user} {}\npgha {user} {}\n",
             quote_hba(SIDECAR_ROLE)?,
             quote_hba(&self.superuser)?,
             user = quote_hba(&self.system_user)?,
@@ -239,33 +265,55 @@ mod tests {
         assert_eq!(text.lines().count(), 4, "{text}");
     }
 
+    /// The positions of the first lines that contain each text.
+    fn positions<const N: usize>(lines: &[String], texts: [&str; N]) -> [usize; N] {
+        let position = |text| lines.iter().position(|line| line.contains(text));
+        texts.map(|text| position(text).unwrap_or_else(|| panic!("{text} in {lines:?}")))
+    }
+
     #[test]
-    fn pgha_rules_precede_user_rules() {
-        let render = |options: HbaOptions| options.render_hba(&[]).unwrap();
-        let text = render(options(false, &["hostssl app app 192.168.0.0/16 cert"]));
-        let at = |needle: &str| {
-            text.find(needle)
-                .unwrap_or_else(|| panic!("{needle} in {text}"))
-        };
-        assert!(at("host replication \"pgha_replication\" 10.0.0.1/32") < at("hostssl app"));
-        // A member that is given by name may connect from any address.
-        let rejected = at("host all,replication \"pgha_replication\" all reject");
-        assert!(at("host replication \"pgha_replication\" all scram") < rejected);
-        assert!(rejected < at("hostssl app"));
-        // pgha's own role logs in over the socket only.
-        assert!(at("host all,replication \"pgha_sidecar\" all reject") < at("hostssl app"));
-        assert!(at("hostssl app") < at("host shared"));
-        assert!(at("host shared") < at("samehost"));
-        assert!(!text.contains("host all all all"));
-        assert!(render(options(true, &[])).contains("host all all all scram-sha-256"));
-        let by_tls = render(HbaOptions {
+    fn ports_apply_the_rules_as_written_and_admit_none_of_pghas_roles() {
+        let rule = "hostssl app app 192.168.0.0/16 cert";
+        let lines = options(false, &[rule]).port_rules().unwrap();
+        let own = "host all,replication \"pgha_sidecar\",\"pgha_replication\" all reject";
+        let order = [
+            own,
+            "127.63.0.1/32 md5",
+            rule,
+            "host shared",
+            "host all all all scram",
+        ];
+        assert!(positions(&lines, order).is_sorted(), "{lines:?}");
+        assert!(
+            !lines.iter().any(|line| line.contains("10.0.0.1")),
+            "{lines:?}"
+        );
+    }
+
+    #[test]
+    fn own_port_admits_other_hosts_only_for_replication() {
+        let rule = "hostssl app,replication app 192.168.0.0/16 cert";
+        let restricted = HbaOptions {
+            local_networks: LocalNetworks::read().unwrap(),
             require_tls: true,
-            ..options(false, &[])
-        });
-        let is_replicas = |line: &&str| line.contains("scram") && line.contains("_replication");
-        let replicas = by_tls.lines().filter(is_replicas);
-        let encrypted = replicas.filter(|line| line.starts_with("hostssl "));
-        assert_eq!(encrypted.count(), 4, "{by_tls}");
+            ..options(false, &[&rule.replace("192.168", "198.18")])
+        };
+        let lines = restricted.direct_rules().unwrap();
+        let order = [
+            "\"pgha_sidecar\" all reject",
+            "hostssl replication \"pgha_replication\" 10.0.0.1/32",
+            // A member that is given by name may connect from any address.
+            "hostssl replication \"pgha_replication\" all scram",
+            "\"pgha_replication\" all reject",
+            "hostssl replication app 198.18.0.0/16 cert",
+            "host shared all samehost",
+            "host all all samehost",
+        ];
+        assert!(positions(&lines, order).is_sorted(), "{lines:?}");
+        let is_open = |line: &String| line.contains("hostssl app") || line.contains("all all all");
+        assert!(!lines.iter().any(is_open), "{lines:?}");
+        let lines = options(true, &[rule]).direct_rules().unwrap();
+        assert!(positions(&lines, [rule, "host all all all scram-sha-256"]).is_sorted());
     }
 
     #[test]
@@ -275,23 +323,23 @@ mod tests {
             client_auth: ClientAuth::Md5,
             ..options(false, &["local all all peer"])
         };
-        let text = trusting.render_hba(&[]).unwrap();
+        let text = render(&trusting.port_rules().unwrap()).unwrap();
         let at = |needle: &str| text.find(needle).unwrap();
         let trust = at("local all,replication all trust");
         assert!(at("local all,replication \"pgha_sidecar\" peer") < trust);
         assert!(at("local all,replication \"pgha_replication\" reject") < trust);
         assert!(at("local all all peer") < trust);
-        let end = "host all all samehost md5\nhost replication all samehost md5\n";
+        let end = "host all all all md5\nhost replication all all md5\n";
         assert!(text.ends_with(end), "{text}");
     }
 
     #[test]
     fn rejected_line_fails_whole_file() {
         for line in [
-            "host all all all trust",
+            "host all all all ident",
             "local x x peer\nhost all all all trust",
         ] {
-            assert!(options(false, &[line]).render_hba(&[]).is_err(), "{line}");
+            assert!(options(false, &[line]).port_rules().is_err(), "{line}");
         }
     }
 
@@ -308,7 +356,7 @@ mod tests {
                 server_lines: vec![line.to_owned()],
                 ..options(false, &[])
             };
-            let text = options.render_hba(&[]).unwrap();
+            let text = render(&options.port_rules().unwrap()).unwrap();
             assert!(
                 text.contains(&format!("{line}\nlocal all,replication all reject\n")),
                 "{text}"

@@ -6,10 +6,12 @@
 
 mod auto_conf;
 mod cgroup;
+mod client_auth;
 mod clients;
 mod command_line;
 pub mod conf;
 mod conninfo;
+mod direct_rules;
 pub mod hba;
 pub mod hba_line;
 mod hba_lint;
@@ -17,13 +19,13 @@ pub(crate) mod include;
 mod managed;
 pub mod memory_tuning;
 mod parameters;
-mod port_rules;
 mod quote;
 mod rejected_lines;
 pub mod server_rules;
 mod trial;
 
 pub use auto_conf::{FILE as ALTERED_FILE, alter_system_settings};
+pub use client_auth::ClientAuth;
 pub use clients::{HbaAddress, HbaAddressError, LocalNetworks, is_address_restricted};
 pub use command_line::{
     PostgresCommand, StartError, StartOptions, changed_argument, check_no_unfinished_job,
@@ -43,7 +45,6 @@ pub use managed::{
     setting_ownership, standby_names,
 };
 pub use parameters::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, is_shared};
-pub use port_rules::{ClientAuth, PROBE, PortRules, has_turn};
 pub use quote::{QuoteError, conf_text, quote_identifier, quote_literal, quote_setting};
 pub use rejected_lines::{
     RejectedConfigError, config_errors, disable_rejected_lines, disabled_lines, fingerprint,

@@ -1,10 +1,12 @@
-//! Translates the `pg_hba.conf` rules of an adopted server for use behind pgha's proxy.
+//! The `pg_hba.conf` rules of an adopted server, and those that pgha cannot keep.
 
 use std::collections::{BTreeSet, HashSet};
 
 use super::hba_line::HbaLine;
-use super::hba_lint::{WEAK_METHODS, lint_hba};
+use super::hba_lint::lint_hba;
 
+/// Methods that proved nothing about a client whose address was hidden.
+const WEAK_METHODS: [&str; 3] = ["trust", "password", "ident"];
 /// Accepts both SCRAM and MD5 passwords; roles from before version 14 have MD5.
 const PASSWORD_METHOD: &str = "md5";
 /// Addresses that match every client.
@@ -14,15 +16,11 @@ const PROXY_ADDRESS: &str = "samehost";
 /// The final rule, which rejects all other clients.
 pub(crate) const FINAL_REJECT: &str = "host all all samehost reject";
 
-/// The translated rules, and what changed.
+/// What changes in a server's rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TranslatedRules {
-    /// Lines for `postgres.hba`.
-    pub lines: Vec<String>,
     /// The lines that could not be kept unchanged, each with its replacement.
     pub changed: Vec<(String, String)>,
-    /// The lines that allowed specific addresses and now allow all.
-    pub widened: Vec<String>,
 }
 
 const DROPPED_PREFIX: &str = "left out: ";
@@ -39,75 +37,44 @@ pub fn reject_ident(line: &str) -> String {
     }
 }
 
-/// Returns the changes to a server's rules in a cluster that matches clients by their real
-/// addresses.
+/// Returns the changes to a server's rules.
 pub fn rules_by_address(lines: &[String]) -> TranslatedRules {
     let changed = lines.iter().filter_map(|line| {
         let now = reject_ident(line);
-        match lint_hba(std::slice::from_ref(&now), None) {
+        match lint_hba(std::slice::from_ref(&now)) {
             Ok(()) => (now != *line).then(|| (line.clone(), now)),
             Err(error) => Some((line.clone(), format!("{DROPPED_PREFIX}{error}"))),
         }
     });
     TranslatedRules {
         changed: changed.collect(),
-        ..TranslatedRules::default()
     }
 }
 
-/// Translates a server's rules for a cluster that does not know client addresses. To PostgreSQL all
-/// clients are local, so rules for their addresses become rules for this host. Replication bypasses
-/// the proxy and keeps its addresses. Clients that match no rule are rejected.
-pub fn rules_behind_proxy(lines: &[String]) -> TranslatedRules {
-    let mut rules = TranslatedRules::default();
-    for line in lines {
-        let Ok(Some(rule)) = HbaLine::parse(line) else {
-            let now = format!("{DROPPED_PREFIX}could not parse the line");
-            rules.changed.push((line.clone(), now));
-            continue;
-        };
+/// The form in which releases up to 0.6 could store a server's rules. To PostgreSQL all clients were
+/// local then, so rules for their addresses became rules for this host.
+pub(crate) fn rules_behind_proxy(lines: &[String]) -> Vec<String> {
+    let translate = |line: &String| {
+        let rule = HbaLine::parse(line).ok()??;
         let is_weak = WEAK_METHODS.contains(&rule.method.text.to_ascii_lowercase().as_str());
         let method = match rule.kind {
             _ if !is_weak => rule.method.raw,
             "local" => "peer",
             _ => PASSWORD_METHOD,
         };
-        let original_address = rule.address_and_mask();
-        let is_for_clients = rule.address.is_some() && rule.databases.text != "replication";
-        // A `reject` for specific addresses would reject every proxy client. One for all addresses
-        // must stay, because a later line may admit all users.
-        let is_for_any = ANY_ADDRESS.contains(
-            &original_address
-                .replace('"', "")
-                .to_ascii_lowercase()
-                .as_str(),
-        );
-        if is_for_clients && !is_for_any && rule.method.text == "reject" {
-            let now =
-                format!("{DROPPED_PREFIX}client addresses are not visible through the proxy ports");
-            rules.changed.push((line.clone(), now));
-            continue;
+        let address = rule.address_and_mask();
+        if rule.address.is_none() || rule.databases.text == "replication" {
+            return Some(rule.render_with(rule.databases.raw, &address, method));
         }
-        if is_for_clients && !is_for_any && original_address != PROXY_ADDRESS {
-            rules.widened.push(line.clone());
-        }
-        let address = if is_for_clients {
-            PROXY_ADDRESS
-        } else {
-            &original_address
-        };
-        let kept = rule.render_with(rule.databases.raw, address, method);
-        if line.split_whitespace().collect::<Vec<_>>().join(" ") != kept {
-            rules.changed.push((line.clone(), kept.clone()));
-        }
-        rules.lines.push(kept);
-    }
-    if !lines.is_empty() {
-        rules.lines.push(FINAL_REJECT.to_owned());
-    }
+        let is_for_any =
+            ANY_ADDRESS.contains(&address.replace('"', "").to_ascii_lowercase().as_str());
+        (is_for_any || rule.method.text != "reject")
+            .then(|| rule.render_with(rule.databases.raw, PROXY_ADDRESS, method))
+    };
+    let last = (!lines.is_empty()).then(|| FINAL_REJECT.to_owned());
     let mut seen = HashSet::new();
-    rules.lines.retain(|line| seen.insert(line.clone()));
-    rules
+    let all = lines.iter().filter_map(translate).chain(last);
+    all.filter(|line| seen.insert(line.clone())).collect()
 }
 
 /// Rules that reject each role which one of `lines` allows over TCP by its name or group, as
@@ -141,13 +108,13 @@ impl TranslatedRules {
 mod tests {
     use super::*;
 
-    fn translated(lines: &[&str]) -> TranslatedRules {
-        let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-        let rules = rules_behind_proxy(&lines);
-        // The result passes the lint whatever the members' addresses are.
-        let members = ["10.0.0.1".parse().unwrap()];
-        lint_hba(&rules.lines, Some(&members)).expect("accepted");
-        rules
+    fn translated(lines: &[&str]) -> Vec<String> {
+        rules_behind_proxy(
+            &lines
+                .iter()
+                .map(|line| (*line).to_owned())
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -176,22 +143,13 @@ mod tests {
             "host all all all reject",
         ]);
         assert_eq!(
-            rules.lines,
+            rules,
             [
                 "local all postgres peer",
                 "hostssl shop, \"Old Shop\" app samehost scram-sha-256",
                 "host all all samehost ldap ldapserver=x",
                 "host replication rep 10.0.0.2/32 md5",
                 "host all all samehost reject",
-            ]
-        );
-        let changed = rules.changed.iter().map(|(line, _)| line.as_str());
-        assert_eq!(
-            changed.collect::<Vec<_>>(),
-            [
-                "hostssl shop, \"Old Shop\" app 10.0.0.0/8 scram-sha-256",
-                "host all all 192.168.1.0 255.255.255.0 ldap ldapserver=x",
-                "host all all all reject",
             ]
         );
     }
@@ -204,14 +162,13 @@ mod tests {
             "host all all 10.0.0.0/8 scram-sha-256",
         ]);
         assert_eq!(
-            rules.lines,
+            rules,
             [
                 "host all guest samehost reject",
                 "host all all samehost scram-sha-256",
                 "host all all samehost reject",
             ]
         );
-        assert!(rules.changed[1].1.starts_with("left out"), "{rules:?}");
     }
 
     /// The rules that `initdb` writes with `--auth=trust` or without `--auth`.
@@ -224,7 +181,7 @@ mod tests {
             "host replication all 10.0.0.0/8 \"trust\"",
         ]);
         assert_eq!(
-            rules.lines,
+            rules,
             [
                 "local all all peer",
                 "host all all samehost md5",
@@ -232,14 +189,12 @@ mod tests {
                 "host all all samehost reject",
             ]
         );
-        assert_eq!(rules.changed.len(), 4);
     }
 
     #[test]
-    fn malformed_lines_are_reported() {
+    fn malformed_lines_are_dropped() {
         let rules = translated(&["host all all", "@more", "local all all", "local x x peer"]);
-        assert_eq!(rules.lines, ["local x x peer", FINAL_REJECT]);
-        assert_eq!(rules.changed.len(), 3);
-        assert_eq!(translated(&[]), TranslatedRules::default());
+        assert_eq!(rules, ["local x x peer", FINAL_REJECT]);
+        assert!(translated(&[]).is_empty());
     }
 }

@@ -8,12 +8,10 @@ use std::time::SystemTime;
 
 use super::initial::{INITDB_RULES, UNTRANSLATED_MARKER, are_default, default_method};
 use super::{AdoptedSettings, ConfEntry, HBA_FILE, IDENT_FILE, StoredSlot};
-use super::{
-    find_config_file, read_access, read_server_settings, reject_ident, rules_behind_proxy,
-};
+use super::{find_config_file, read_access, read_server_settings, reject_ident};
 use super::{stored_slots, stored_superusers};
 use crate::config::hba::SIDECAR_ROLE;
-use crate::config::server_rules::FINAL_REJECT;
+use crate::config::server_rules::{FINAL_REJECT, rules_behind_proxy};
 use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE};
 use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 
@@ -73,9 +71,8 @@ impl AdoptedServer {
     }
 
     /// Writes the files, keeping the original `postgresql.conf` next to the new one. Safe to repeat
-    /// after a crash. `by_address` means that all members match clients by real address; otherwise
-    /// the rules are written in the format of earlier releases.
-    pub fn write(&self, data_dir: &Path, by_address: bool) -> Result<(), FileError> {
+    /// after a crash.
+    pub fn write(&self, data_dir: &Path) -> Result<(), FileError> {
         let conf = data_dir.join("postgresql.conf");
         let comment = GENERATED_HEADER.trim_start_matches("# ");
         let text = self.settings.render_conf(comment).at("write", &conf)?;
@@ -84,17 +81,16 @@ impl AdoptedServer {
             fs::rename(&conf, &before).at("rename", &conf)?;
         }
         write_atomically(&conf, text.as_bytes())?;
-        self.write_rules(data_dir, by_address)
+        self.write_rules(data_dir)
     }
 
-    fn write_rules(&self, data_dir: &Path, by_address: bool) -> Result<(), FileError> {
-        let applied = self.access.iter().map(|line| reject_ident(line));
-        let (head, access) = match by_address {
-            true => (UNTRANSLATED_MARKER, &applied.collect()),
-            false => ("#", &rules_behind_proxy(&self.access).lines),
-        };
+    fn write_rules(&self, data_dir: &Path) -> Result<(), FileError> {
+        let access = &self.access.iter().map(|line| reject_ident(line)).collect();
         for (name, lines) in [(HBA_FILE, access), (IDENT_FILE, &self.ident)] {
-            let text = format!("{GENERATED_HEADER}\n{head}\n{}\n", lines.join("\n"));
+            let text = format!(
+                "{GENERATED_HEADER}\n{UNTRANSLATED_MARKER}\n{}\n",
+                lines.join("\n")
+            );
             write_atomically(&data_dir.join(name), text.as_bytes())?;
         }
         Ok(())
@@ -102,7 +98,7 @@ impl AdoptedServer {
 }
 
 /// Keeps the rules in a base backup of a plain server, as a standby of it would.
-pub fn keep_rules_of_plain_source(data_dir: &Path, by_address: bool) -> Result<(), FileError> {
+pub fn keep_rules_of_plain_source(data_dir: &Path) -> Result<(), FileError> {
     if [INCLUDE_FILE, HBA_FILE]
         .iter()
         .any(|it| data_dir.join(it).exists())
@@ -114,7 +110,7 @@ pub fn keep_rules_of_plain_source(data_dir: &Path, by_address: bool) -> Result<(
         ident: read_rules(data_dir, &[], IDENT)?,
         ..AdoptedServer::default()
     };
-    source.write_rules(data_dir, by_address)
+    source.write_rules(data_dir)
 }
 
 /// The `pg_hba.conf` that an adopted server had, if it has got other rules since both `adopted_at`
@@ -175,8 +171,6 @@ fn are_unused_initdb_rules(data_dir: &Path, lines: &[String]) -> bool {
 pub struct AdoptedAccess {
     /// Lines as the server had them.
     pub rules: Vec<String>,
-    /// The rules as translated by an earlier release, which did not know client addresses.
-    pub translated: Vec<String>,
     /// The translated rules that now match all clients, because their original addresses are
     /// unknown.
     pub widened: Vec<String>,
@@ -216,7 +210,7 @@ pub fn read_adopted_access(data_dir: &Path) -> Result<AdoptedAccess, FileError> 
     // If operators have edited the translated rules, the originals can no longer be used.
     let before = read_server_settings(data_dir).and_then(|given| read_rules(data_dir, &given, HBA));
     let before = before.unwrap_or_default();
-    let is_edited = rules_behind_proxy(&before).lines != lines;
+    let is_edited = rules_behind_proxy(&before) != lines;
     let for_all = |line: &String| line.replace(" samehost ", " all ");
     let is_widened =
         |line: &&String| is_edited && line.contains(" samehost ") && !line.ends_with(" reject");
@@ -226,7 +220,6 @@ pub fn read_adopted_access(data_dir: &Path) -> Result<AdoptedAccess, FileError> 
             true => lines.iter().map(for_all).collect(),
             false => before.iter().map(|line| reject_ident(line)).collect(),
         },
-        translated: lines,
         is_initial: false,
         ident,
     })
@@ -252,7 +245,7 @@ mod tests {
         let adopted = AdoptedServer::read(dir.path()).unwrap();
         assert_eq!(adopted.port, 5433);
         for _ in 0..2 {
-            adopted.write(dir.path(), true).unwrap();
+            adopted.write(dir.path()).unwrap();
             assert_eq!(
                 read("postgresql.conf"),
                 format!("{GENERATED_HEADER}\nwork_mem = '8MB'\n")
@@ -265,7 +258,6 @@ mod tests {
         let before = ["local all all trust", "host all app 10.0.0.0/8 md5"];
         let access = read_adopted_access(dir.path()).unwrap();
         assert_eq!(access.rules, before);
-        assert_eq!(access.translated.len(), 0);
         assert_eq!(access.ident, ["m root app"]);
 
         // The file as commit 692f19c wrote it, and then with an operator's edit.
@@ -273,7 +265,6 @@ mod tests {
         write(HBA_FILE, &format!("{GENERATED_HEADER}\n{old}"));
         let access = read_adopted_access(dir.path()).unwrap();
         assert_eq!(access.rules, before);
-        assert_eq!(access.translated.len(), 3);
         let edited = format!("{GENERATED_HEADER}\nhost more more samehost md5\n{old}");
         write(HBA_FILE, &edited);
         let access = read_adopted_access(dir.path()).unwrap();

@@ -90,7 +90,7 @@ pub fn store_initial_rules(data_dir: &Path, method: ClientAuth) -> Result<(), Fi
     let file = data_dir.join(PG_HBA);
     let rules = read_access(&file)?;
     let applied: Vec<String> = rules.iter().map(|line| reject_ident(line)).collect();
-    lint_hba(&applied, None).at("use", &file)?;
+    lint_hba(&applied).at("use", &file)?;
     let maps = read_access(&data_dir.join("pg_ident.conf"))?.join("\n") + "\n";
     write_atomically(&data_dir.join(IDENT_FILE), maps.as_bytes())?;
     store(data_dir, &rules, method)

@@ -16,7 +16,7 @@ use crate::files::{FileError, read_if_present, sibling};
 pub use crate::config::conf::{ConfEntry, read_conf};
 pub use crate::config::include::IDENT_FILE;
 pub use crate::config::server_rules::{
-    TranslatedRules, implicit_rejects, reject_ident, rules_behind_proxy, rules_by_address,
+    TranslatedRules, implicit_rejects, reject_ident, rules_by_address,
 };
 pub use access::{access_lines, expand_name_files, read_access};
 pub use adopted::{

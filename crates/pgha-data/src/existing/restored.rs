@@ -135,7 +135,7 @@ mod tests {
         write("postgresql.conf", "work_mem = 8MB\n");
         write("pg_hba.conf", "host app app 10.0.0.5/32 md5\n");
         let adopted = AdoptedServer::read(dir.path()).unwrap();
-        adopted.write(dir.path(), true).unwrap();
+        adopted.write(dir.path()).unwrap();
         let conf = format!("{GENERATED_HEADER}\nwork_mem = 9MB\ninclude 'pgha.conf'\n");
         write("postgresql.conf", &conf);
         let managed = "max_slot_wal_keep_size = '16384MB'\nshared_buffers = '2GB'\nwal_level = 'logical'\n\
@@ -154,7 +154,7 @@ mod tests {
             ["wal_level"]
         );
         assert_eq!(restored.access, adopted.access);
-        restored.write(dir.path(), true).unwrap();
+        restored.write(dir.path()).unwrap();
         let plain = fs::read_to_string(dir.path().join("postgresql.conf.before-pgha")).unwrap();
         assert!(!plain.contains(INCLUDE_FILE), "{plain}");
     }

@@ -1,17 +1,17 @@
 //! The guard's non-blocking connection, and the timer and signals that wake it.
 
-use std::io::{self, IoSliceMut, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, IoSlice, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 
-use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use nix::unistd::read;
 use pgha_core::Mono;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,8 +30,6 @@ pub(super) struct Channel {
     frames: FrameReader,
     unsent: Vec<u8>,
     closed: bool,
-    /// The newest descriptor that came with a message.
-    received_fd: Option<OwnedFd>,
 }
 
 impl Channel {
@@ -42,7 +40,6 @@ impl Channel {
             frames: FrameReader::default(),
             unsent: Vec::new(),
             closed: false,
-            received_fd: None,
         })
     }
 
@@ -52,7 +49,7 @@ impl Channel {
         let mut bytes = [0; 4096];
         let mut total = 0;
         while !self.closed && total < READ_BYTES_MAX {
-            match self.receive(&mut bytes) {
+            match read(&self.stream, &mut bytes) {
                 Ok(0) => self.closed = true,
                 Ok(count) => {
                     self.frames.push(bytes.get(..count).unwrap_or_default());
@@ -65,30 +62,22 @@ impl Channel {
         }
     }
 
-    /// Reads bytes, and keeps the newest descriptor that came with them.
-    #[allow(unsafe_code)]
-    fn receive(&mut self, bytes: &mut [u8]) -> nix::Result<usize> {
-        let mut space = cmsg_space!([RawFd; 1]);
-        let mut parts = [IoSliceMut::new(bytes)];
-        // The postmaster must not inherit the descriptor.
-        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-        let fd = self.stream.as_raw_fd();
-        let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), flags)?;
-        for part in message.cmsgs().into_iter().flatten() {
-            if let ControlMessageOwned::ScmRights(passed) = part {
-                for fd in passed {
-                    // SAFETY: the kernel has just made this descriptor for us, and no other code
-                    // knows it.
-                    self.received_fd = Some(unsafe { OwnedFd::from_raw_fd(fd) });
-                }
-            }
-        }
-        Ok(message.bytes)
-    }
-
-    /// The newest descriptor that came with a message.
-    pub(super) fn take_received_fd(&mut self) -> Option<OwnedFd> {
-        self.received_fd.take()
+    /// Sends a first message with a descriptor. An empty socket takes it whole.
+    pub(super) fn send_with<T: Serialize>(
+        &self,
+        message: &T,
+        fd: BorrowedFd<'_>,
+    ) -> io::Result<()> {
+        let (frame, fds) = (frame::encode(message)?, [fd.as_raw_fd()]);
+        let (parts, rights) = ([IoSlice::new(&frame)], [ControlMessage::ScmRights(&fds)]);
+        sendmsg::<()>(
+            self.stream.as_raw_fd(),
+            &parts,
+            &rights,
+            MsgFlags::MSG_NOSIGNAL,
+            None,
+        )?;
+        Ok(())
     }
 
     /// The next known message; unknown ones are refused immediately. Malformed bytes close the

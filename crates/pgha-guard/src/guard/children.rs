@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use nix::errno::Errno;
@@ -21,12 +22,17 @@ use crate::message::{
 };
 use crate::process_settings::reset_scheduling;
 use crate::tree::GuardLock;
-use crate::{clock, process};
+use crate::{LeaseBoard, clock, preload, process};
 
 /// Starts the postmaster. It inherits the lock, and so do all its children: the lock is free again
 /// when the last of them is gone, whatever happened to the guard.
 #[allow(unsafe_code)]
-pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
+pub(super) fn spawn(
+    start: &Start,
+    lock: &GuardLock,
+    board: &LeaseBoard,
+    run_dir: &Path,
+) -> io::Result<u32> {
     let log = open_log(start)?;
     let mut command = Command::new(&start.program);
     command
@@ -38,6 +44,7 @@ pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
         .stdin(Stdio::null())
         .stderr(log.try_clone()?)
         .stdout(log);
+    preload::load_into(&mut command, board, preload::bind_inbox(run_dir)?)?;
     let lock = lock.as_fd().as_raw_fd();
     let guard = getpid();
     // SAFETY: the closure makes system calls only, all of them async-signal-safe; the guard has no

@@ -1,6 +1,7 @@
 //! Handles the sidecar's commands. The guard either executes a command, or refuses it and changes
 //! nothing.
 
+use pgha_board::gate::Server;
 use pgha_core::Epoch;
 use pgha_core::lease::TreeDeadlines;
 
@@ -76,6 +77,16 @@ impl Guard {
         Ok(())
     }
 
+    /// Tells the backends of a running tree whether they need a lease, and which.
+    fn publish_role(&self) {
+        self.board.set_server(match self.role {
+            Role::Primary(_) => Server::Primary {
+                epoch: self.role.epoch().0,
+            },
+            Role::Standby(_) => Server::Standby,
+        });
+    }
+
     fn require_running(&self) -> Result<(), Refusal> {
         self.is_running().then_some(()).ok_or(Refusal::NotRunning)
     }
@@ -104,6 +115,7 @@ impl Guard {
             deadlines,
             was_standby,
         });
+        self.publish_role();
         self.enforce_deadlines();
         self.heartbeat();
         self.send_event(&Event::Assumed { epoch });
@@ -119,6 +131,7 @@ impl Guard {
         }
         self.ended_epoch = epoch;
         self.role = Role::Standby(epoch);
+        self.publish_role();
         self.resume();
         self.send_event(&Event::StoodDown { epoch });
         Ok(())
@@ -171,10 +184,13 @@ impl Guard {
         }
         // Check the role as late as possible: taking the lock may have touched a slow disk.
         let role = self.role_of(&start.role)?;
-        let pid = children::spawn(start, &lock).map_err(|error| Refusal::Spawn {
-            program: start.program.clone(),
-            error: error.to_string(),
-        })?;
+        let pid =
+            children::spawn(start, &lock, &self.board, &self.options.run_dir).map_err(|error| {
+                Refusal::Spawn {
+                    program: start.program.clone(),
+                    error: error.to_string(),
+                }
+            })?;
         // A sidecar that starts the next tree has seen the last one exit, and left its release to
         // the guard.
         self.release_unacknowledged();
@@ -186,6 +202,7 @@ impl Guard {
         self.childless = false;
         self.role = role;
         self.phase = Phase::Running;
+        self.publish_role();
         self.heartbeat();
         let primary = matches!(self.role, Role::Primary(_));
         self.send_event(&Event::Started {

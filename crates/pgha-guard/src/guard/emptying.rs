@@ -6,6 +6,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{Signal, kill};
+use pgha_board::gate::Server;
 use pgha_core::Mono;
 
 use super::{Guard, Phase, Role};
@@ -107,6 +108,8 @@ impl Emptying {
 impl Guard {
     /// Begins to empty the tree. On return, every process that was found has got SIGKILL.
     pub(super) fn begin_emptying(&mut self, cause: EmptyCause, seen_at: Mono) {
+        // Without a wake-up: held backends are about to be killed.
+        self.board.gate().set_server(Server::Stopped);
         // Exiting processes would take the CPU from the guard while others can still write.
         if let Some(pid) = self.postmaster.filter(|_| self.suspended.is_none()) {
             stop::send_stop(pid);

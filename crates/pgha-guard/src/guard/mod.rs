@@ -213,7 +213,6 @@ impl Guard {
     /// Updates the heartbeat that shows that the guard is running.
     fn heartbeat(&mut self) {
         self.heartbeat_at = clock::now();
-        // Repeat this every time, as a sidecar that adopts the guard brings a new board.
         self.board.mark_ended(self.ended_epoch);
         self.board.set_guard_heartbeat(self.heartbeat_at);
     }

@@ -12,12 +12,11 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use pgha_core::{Epoch, Mono};
 
-use crate::board::LeaseBoard;
-use crate::clock;
 use crate::guard::channel::Channel;
 use crate::guard::{Guard, Phase, Role};
 use crate::message::{EmptyCause, Event, PostmasterSignal, Refusal, RunningStandby};
 use crate::take_over::{self, Adopt, Retire, SuccessorRequest};
+use crate::{clock, preload};
 
 /// One sidecar connects at a time. More are a mistake, and must not use up the guard's descriptors.
 const CALLERS_MAX: usize = 4;
@@ -54,6 +53,7 @@ impl SuccessorSocket {
         if pid.trim() == std::process::id().to_string() {
             // Files that stay behind do no harm: the next guard replaces them.
             let _ = fs::remove_file(take_over::path(run_dir));
+            let _ = fs::remove_file(run_dir.join(preload::INBOX));
             let _ = fs::remove_file(pid_path);
         }
     }
@@ -193,13 +193,15 @@ impl Guard {
         mut caller: Channel,
         command: &Adopt,
     ) -> Option<Channel> {
-        match self.check_adoption(&mut caller, command) {
-            Ok((standby, board)) => {
-                self.highest_epoch = command.epoch;
-                self.board = board;
-                self.control = Some(caller);
+        match self.check_adoption(command) {
+            Ok(standby) => {
                 self.heartbeat();
-                self.send_event(&Event::Adopted(standby));
+                // If this fails, the caller is gone.
+                caller
+                    .send_with(&Event::Adopted(standby), self.board.fd())
+                    .ok()?;
+                self.highest_epoch = command.epoch;
+                self.control = Some(caller);
                 None
             }
             Err(why) => {
@@ -210,11 +212,10 @@ impl Guard {
         }
     }
 
-    fn check_adoption(
-        &self,
-        caller: &mut Channel,
-        request: &Adopt,
-    ) -> Result<(RunningStandby, LeaseBoard), Refusal> {
+    fn check_adoption(&self, request: &Adopt) -> Result<RunningStandby, Refusal> {
+        if request.library != pgha_board::VERSION {
+            return Err(Refusal::OtherLibrary);
+        }
         if self.control.is_some() {
             return Err(Refusal::SidecarLives);
         }
@@ -241,18 +242,12 @@ impl Guard {
             let (epoch, seen) = (request.epoch, self.highest_epoch);
             return Err(Refusal::Stale { epoch, seen });
         }
-        let passed = caller.take_received_fd();
-        let passed = passed
-            .ok_or_else(|| Refusal::NoBoard("the request did not include a lease board".into()))?;
-        let board = LeaseBoard::map_checked(passed);
-        let board = board.map_err(|error| Refusal::NoBoard(error.to_string()))?;
-        let standby = RunningStandby {
+        Ok(RunningStandby {
             pid,
             epoch,
             since: self.started.1,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-        };
-        Ok((standby, board))
+        })
     }
 
     /// The tree's epoch, if it was only ever a standby. A former primary may have written data that

@@ -1,11 +1,11 @@
 //! How a new sidecar takes over the guard of a standby, together with the PostgreSQL that runs.
 
-use std::io::{self, IoSlice, Read, Write};
-use std::os::fd::AsRawFd;
+use std::io::{self, IoSliceMut, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use pgha_core::Epoch;
 
 use super::GuardOptions;
@@ -22,7 +22,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Why no guard was adopted. A live guard then has to be retired ([`crate::take_over`]).
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
-    /// The guard's socket is unusable, or the lease board cannot be sent.
+    /// The guard's socket is unusable, or the lease board cannot be mapped.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The guard closed the connection, as release 0.1.0 does after an unknown request.
@@ -63,17 +63,17 @@ pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError
     // Open this before the guard answers: the answer then proves that the process id was still the
     // guard's.
     let pidfd = PidFd::open(guard).map_err(failed)?;
-    let board = LeaseBoard::create().map_err(failed)?;
-    board.set_guard_heartbeat(clock::now());
     let request = take_over::Adopt {
         data_dir: options.data_dir.clone(),
         epoch,
         watchdog: options.watchdog.clone(),
+        library: pgha_board::VERSION,
     };
-    send_request(&stream, &SuccessorRequest::Adopt { adopt: request }, &board).map_err(failed)?;
+    send_request(&stream, &SuccessorRequest::Adopt { adopt: request }).map_err(failed)?;
     let mut frames = FrameReader::default();
     match await_answer(&stream, &mut frames, failed)? {
-        Event::Adopted(standby) => {
+        (Event::Adopted(standby), Some(board)) => {
+            let board = LeaseBoard::take_over(board).map_err(failed)?;
             stream.set_read_timeout(None).map_err(failed)?;
             Ok(Adopted {
                 standby,
@@ -84,45 +84,35 @@ pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError
                 board,
             })
         }
-        Event::Refused { why, .. } => Err(AdoptError::Refused(why)),
+        (Event::Refused { why, .. }, _) => Err(AdoptError::Refused(why)),
         // No other event is a valid reply.
         _ => Err(AdoptError::HungUp),
     }
 }
 
-/// Sends the request, with the board's descriptor attached to the first bytes.
-fn send_request(
-    mut stream: &UnixStream,
-    request: &SuccessorRequest,
-    board: &LeaseBoard,
-) -> io::Result<()> {
+fn send_request(mut stream: &UnixStream, request: &SuccessorRequest) -> io::Result<()> {
     stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-    let frame = frame::encode(request)?;
-    let fds = [board.fd().as_raw_fd()];
-    let passed = [ControlMessage::ScmRights(&fds)];
-    let flags = MsgFlags::MSG_NOSIGNAL;
-    let parts = [IoSlice::new(&frame)];
-    let sent = sendmsg::<()>(stream.as_raw_fd(), &parts, &passed, flags, None)?;
-    stream.write_all(frame.get(sent..).unwrap_or_default())
+    stream.write_all(&frame::encode(request)?)
 }
 
+/// Returns the answer and the descriptor that came with it.
 fn await_answer(
-    mut stream: &UnixStream,
+    stream: &UnixStream,
     frames: &mut FrameReader,
     failed: impl Fn(io::Error) -> CallError,
-) -> Result<Event, AdoptError> {
+) -> Result<(Event, Option<OwnedFd>), AdoptError> {
     let deadline = clock::now() + REPLY_TIMEOUT;
-    let mut bytes = [0; 4096];
+    let (mut bytes, mut board) = ([0; 4096], None);
     loop {
         if let Some(answer) = frames.next().map_err(&failed)? {
-            return answer.map_err(|_| AdoptError::HungUp);
+            return Ok((answer.map_err(|_| AdoptError::HungUp)?, board));
         }
         let left = deadline.since(clock::now());
         if left.is_zero() {
             return Err(AdoptError::TimedOut);
         }
         stream.set_read_timeout(Some(left)).map_err(&failed)?;
-        match stream.read(&mut bytes) {
+        match receive(stream, &mut bytes, &mut board) {
             Ok(0) => return Err(AdoptError::HungUp),
             Ok(count) => frames.push(bytes.get(..count).unwrap_or_default()),
             Err(error) => match error.kind() {
@@ -132,4 +122,18 @@ fn await_answer(
             },
         }
     }
+}
+
+#[allow(unsafe_code)]
+fn receive(stream: &UnixStream, bytes: &mut [u8], fd: &mut Option<OwnedFd>) -> io::Result<usize> {
+    let (mut parts, mut space) = ([IoSliceMut::new(bytes)], nix::cmsg_space!(RawFd));
+    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+    let message = recvmsg::<()>(stream.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
+    if let Some(ControlMessageOwned::ScmRights(passed)) = message.cmsgs()?.next() {
+        // SAFETY: the kernel has just made this descriptor, and no other code knows it.
+        *fd = passed
+            .first()
+            .map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) });
+    }
+    Ok(message.bytes)
 }

@@ -179,9 +179,10 @@ pub enum Refusal {
     /// The lock beside the data directory is taken.
     #[error("{0}")]
     Locked(String),
-    /// The command came without a usable lease board.
-    #[error("{0}")]
-    NoBoard(String),
+    /// The guard and the sidecar have incompatible libraries for PostgreSQL. A guard of 0.6, which
+    /// has none with a gate, misses a lease board in the request instead.
+    #[error("PostgreSQL runs with the library of another pgha version")]
+    OtherLibrary,
     /// No postmaster runs.
     #[error("no postmaster is running")]
     NotRunning,

@@ -111,13 +111,7 @@ fn run_checks(
             outliers::check(joined, loss, &mut findings);
             takeover.check(monitor, &mut findings);
             check_access(&monitor.node.access, &mut findings);
-            check_preload(monitor, joined, &mut findings);
-            let state = joined.raft.state().borrow().state.clone();
-            let server = monitor.node.server.as_ref();
-            let hidden = server.and_then(|server| server.client_address_finding(&state));
-            if let Some(Finding { text, hint }) = hidden {
-                findings.add(CheckStatus::Warning, "addresses of clients", &text, &hint);
-            }
+            check_preload(joined, &mut findings);
         }
     }
     let members = monitor
@@ -211,9 +205,9 @@ impl Findings {
     }
 }
 
-/// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a
-/// warning.
-fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
+/// Names the library that pgha loads into PostgreSQL. A member on which it does not work runs no
+/// PostgreSQL.
+fn check_preload(joined: &Joined, findings: &mut Findings) {
     let (state, latest) = (
         joined.raft.state().borrow().state.clone(),
         joined.latest_reports(),
@@ -227,15 +221,12 @@ fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findin
         .map(MemberName::as_str)
         .collect();
     let members = match names.is_empty() {
-        true if monitor.node.config.reserve.is_none() => return,
         true => "no member yet".to_owned(),
         false => names.join(", "),
     };
-    let text = format!(
-        "pgha loads run/pgha-floor.so into PostgreSQL with LD_PRELOAD (verified on {members}); \
-         `disk.reserve: 0` disables this"
-    );
-    findings.add(CheckStatus::Ok, "disk reserve", &text, "");
+    let text =
+        format!("pgha loads its library into PostgreSQL with LD_PRELOAD (verified on {members})");
+    findings.add(CheckStatus::Ok, "gate", &text, "");
 }
 
 /// Reports who may change the cluster.

@@ -214,14 +214,6 @@ fn check_commit_durability(
         Some(&format!("{good}{}", exception.unwrap_or_default())),
         lost,
     );
-    let unconfirmed = (sync.unconfirmed > 0).then(|| {
-        let count = sync.unconfirmed;
-        let text = format!("the wait for synchronous replication was cancelled for {count} commits");
-        let hint =
-            "a failover may lose these commits; check for client-side timeouts or a statement_timeout";
-        (CheckStatus::Warning, text, hint)
-    });
-    findings.check("cancelled waits", None, unconfirmed);
 }
 
 /// Warns of parameters that `ALTER SYSTEM` has set only on the primary. They are lost with the next

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use pgha_core::drill::Application;
 use pgha_core::text::single_line;
 use pgha_data::config::quote_literal;

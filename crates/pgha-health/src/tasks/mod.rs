@@ -2,12 +2,10 @@
 //! failover, lose rows or lock out clients.
 
 mod binaries;
-mod canceled_waits;
 mod fencing_time;
 mod synchronous_commit;
 mod takeover;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,17 +13,16 @@ use pgha_data::files::blocking_io;
 use pgha_data::postmaster::is_starting;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_postgres::Session;
-use pgha_proxy::ClientMap;
 use pgha_runtime::tick;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::{HealthMonitor, checks, drift};
 
 pub use takeover::refused_lines;
 
 /// Starts the health checks.
-pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<ClientMap>>) {
+pub fn start(monitor: &Arc<HealthMonitor>) {
     let (latest, session) = watch::channel(None);
     drift::start(monitor, session.clone());
     let (node, own) = (&monitor.node, || Arc::clone(monitor));
@@ -33,31 +30,21 @@ pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<ClientMap>>) {
         node.supervise("binaries", binaries::watch(own(), session.clone()));
         let commit = synchronous_commit::watch(own(), session.clone());
         node.supervise("synchronous_commit", commit);
-        let waits = canceled_waits::watch(own(), session.clone());
-        node.supervise("canceled waits", waits);
         node.supervise("fencing time", fencing_time::watch(own(), session.clone()));
         node.supervise("takeover", takeover::watch(own(), session));
-        node.supervise("session checks", keep_session(own(), visits, latest));
+        node.supervise("session checks", keep_session(own(), latest));
     }
     checks::start(monitor);
 }
 
-/// How soon a change of `log_connections`, or of pgha's own role, is noticed.
+/// How soon a change of pgha's own role is noticed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// Connections that may wait to be logged. Any beyond this are not logged.
-const QUEUE_MAX: usize = 10_000;
-/// Connections logged by one statement.
-const BATCH_MAX: usize = 500;
 
 /// Maintains the session shared by all long-running checks. There is only one, because users count
 /// their connections and a failover waits for every process of the old primary to exit. `latest`
 /// keeps a session open until another replaces it.
-async fn keep_session(
-    monitor: Arc<HealthMonitor>,
-    visits: Option<Arc<ClientMap>>,
-    latest: watch::Sender<Option<Arc<Session>>>,
-) {
+async fn keep_session(monitor: Arc<HealthMonitor>, latest: watch::Sender<Option<Arc<Session>>>) {
     let Some(server) = monitor.node.server.clone() else {
         return;
     };
@@ -75,24 +62,10 @@ async fn keep_session(
                     tick::next(POLL_INTERVAL).await;
                 }
             };
-            let log = async {
-                let Some(visits) = &visits else {
-                    return std::future::pending().await;
-                };
-                while let Err(error) = log_client_connections(&session, visits).await {
-                    let step = "write client connections to the PostgreSQL log";
-                    monitor.node.findings.attempted_minor(step, Some(error));
-                    tick::next(POLL_INTERVAL).await;
-                }
-            };
             tokio::select! {
                 () = rights => {}
-                () = log => {}
                 () = checks::watch_sessions(&monitor, &session) => {}
             }
-        }
-        if let Some(visits) = &visits {
-            visits.set_listener(None);
         }
         sleep(RECONNECT_DELAY).await;
     }
@@ -106,34 +79,5 @@ async fn recover_password(monitor: &HealthMonitor, server: &LocalPostgres, sessi
     let view = joined.raft.state().borrow().clone();
     if let Err(error) = server.recover_password(session, &view.state).await {
         tracing::warn!(%error, "could not save the superuser password on this member");
-    }
-}
-
-/// Writes the clients' real addresses to PostgreSQL's log while `log_connections` is on. Returns
-/// only when a statement fails.
-async fn log_client_connections(session: &Session, visits: &ClientMap) -> anyhow::Result<()> {
-    visits.set_listener(None);
-    let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
-    let mut checked = None;
-    loop {
-        let reloaded_at = Some(session.reloaded_at(STATEMENT_TIMEOUT).await?);
-        if checked != reloaded_at {
-            checked = reloaded_at;
-            let is_wanted = session.logs_connections(STATEMENT_TIMEOUT).await?;
-            if is_wanted != clients.is_some() {
-                let (sender, receiver) = mpsc::channel(QUEUE_MAX);
-                visits.set_listener(is_wanted.then_some(sender));
-                clients = is_wanted.then_some(receiver);
-            }
-        }
-        let Some(clients) = &mut clients else {
-            tick::next(POLL_INTERVAL).await;
-            continue;
-        };
-        let mut batch = Vec::new();
-        let received = timeout(POLL_INTERVAL, clients.recv_many(&mut batch, BATCH_MAX)).await;
-        if received.is_ok() {
-            session.log_clients(&batch, STATEMENT_TIMEOUT).await?;
-        }
     }
 }

@@ -118,11 +118,11 @@ impl ExistingCluster {
     }
 
     /// Writes the settings and `pg_hba.conf` rules that the adopted server keeps.
-    pub fn preserve_config(&self, by_address: bool) -> anyhow::Result<()> {
+    pub fn preserve_config(&self) -> anyhow::Result<()> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
         let preserved = AdoptedServer::read(data_dir)?;
-        preserved.write(data_dir, by_address)?;
+        preserved.write(data_dir)?;
         // An earlier cluster that never formed rejected this data. Remove the marker, or every
         // clone would inherit it.
         match std::fs::remove_file(data_dir.join(ADOPTED_FILE)) {

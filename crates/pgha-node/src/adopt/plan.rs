@@ -7,7 +7,7 @@ use pgha_config::Config;
 use pgha_core::report::Finding;
 use pgha_data::DataDirectory;
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{AdoptedServer, rules_behind_proxy, rules_by_address, stored_superusers};
+use pgha_data::existing::{AdoptedServer, rules_by_address, stored_superusers};
 use serde::{Serialize, Serializer};
 
 use super::preflight::{self, Environment};
@@ -111,10 +111,7 @@ impl Plan {
             ClusterState::InArchiveRecovery,
         ];
         let lines = [config.postgres.server_hba.get(), preserved.access.clone()].concat();
-        let rules = match config.client_addresses {
-            Some(false) => rules_behind_proxy(&lines),
-            Some(true) | None => rules_by_address(&lines),
-        };
+        let rules = rules_by_address(&lines);
         let change = |name: &str, was: String, now: String| AdoptedValue {
             name: name.to_owned(),
             was,
@@ -148,7 +145,7 @@ impl Plan {
                 "pgha_sidecar".to_owned(),
                 server.config.postgres.replication_user.clone(),
             ],
-            ld_preload: config.reserve.is_some(),
+            ld_preload: true,
             superuser: superusers.into_iter().next().filter(|_| !superuser_exists),
             slots: preserved.slots.into_iter().map(|slot| slot.name).collect(),
         })
@@ -222,11 +219,9 @@ pub(super) fn text(plan: &Plan) -> String {
         changes.push(format!("port {}: no longer used", plan.port));
     }
     changes.push(format!("new roles: {}", plan.new_roles.join(", ")));
-    if plan.ld_preload {
-        let text = "LD_PRELOAD: PostgreSQL runs with pgha-floor.so, which stops tables from growing on a full disk; \
-                    --disk-reserve 0 (disk.reserve: 0) turns it off";
-        changes.push(text.to_owned());
-    }
+    let text = "LD_PRELOAD: PostgreSQL runs with pgha's library, which checks the lease, keeps commits \
+                waiting for a standby, and stops tables from growing on a full disk";
+    changes.push(text.to_owned());
     let parameters = plan.parameters.iter();
     changes.extend(parameters.map(|changed| {
         format!(

@@ -7,14 +7,11 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::decide::Tree;
 use pgha_core::report::{Finding, RejectedParameter};
-use pgha_core::settings::HBA_PREFIX;
-use pgha_data::config::hba_line::HbaLine;
 use pgha_postgres::SessionError;
 use pgha_raft::StateView;
 use tokio::runtime::Handle;
 
 use super::{Agent, Event};
-use crate::context::Context;
 use crate::formation::join;
 use crate::postgres::{CLIENTS_FIRST_DELAY, ineffective_lines, opened_timeline};
 
@@ -32,12 +29,11 @@ impl Agent {
         }
         self.handled.applied = applied;
         let state = &view.state;
-        let by_address = state.settings.client_addresses;
         let access = (
             &state.members,
             &state.settings.lines,
             &state.source,
-            by_address,
+            state.settings.client_addresses,
             state.level,
         );
         let members = hash(&format!("{access:?}"));
@@ -154,9 +150,12 @@ impl Agent {
         worker.queue_access_write(move |server| {
             let findings = &context.node.findings;
             findings.set("rules for logins", ineffective_lines(&state));
-            findings.set("postgres.hba", server.local_hba_finding(&state));
+            findings.set("postgres.hba", server.local_hba_finding());
+            findings.set(
+                "addresses of clients",
+                server.client_address_finding(&state),
+            );
             findings.warn("reject rules", server.late_reject_finding(&state));
-            warn_of_samehost(&context, &state);
             match server.write_access(&state) {
                 // The reload reads the access rules as well.
                 Ok(true) => drop(events.send(Event::ApplyParameters)),
@@ -215,40 +214,6 @@ impl Agent {
             }
         });
     }
-}
-
-/// In release 0.2.0, `samehost` and `samenet` matched every proxied client; 0.3.0 treats them as
-/// PostgreSQL does. Either meaning can admit clients that the other rejects, so warn unless the
-/// configuration states which one it was written for.
-fn warn_of_samehost(context: &Context, state: &ClusterState) {
-    const NAME: &str = "samehost rules";
-    let config = &context.node.config;
-    let is_implicit = state.settings.client_addresses && config.client_addresses != Some(true);
-    let is_affected = |line: &&str| {
-        let address = HbaLine::parse(line)
-            .ok()
-            .flatten()
-            .map(|rule| rule.address_and_mask());
-        matches!(address.as_deref(), Some("samehost" | "samenet"))
-    };
-    let own = config.postgres.hba.get();
-    let own = own.iter().map(String::as_str);
-    let shared = state.settings.lines_of(HBA_PREFIX).map(|(_, line)| line);
-    let lines: Vec<&str> = own.chain(shared).filter(is_affected).collect();
-    let warning = (is_implicit && !lines.is_empty()).then(|| Finding {
-        text: format!(
-            "these pg_hba.conf lines match only clients on the member's own host or network, not every client as in pgha 0.2: {lines:?}"
-        ),
-        hint: "use `all` as the address to match every client; if the lines are correct, add \
-               `proxy.client_addresses=true` to `initial` in the member's configuration"
-            .to_owned(),
-    });
-    if let Some(new) = &warning
-        && context.node.findings.warnings().get(NAME) != Some(new)
-    {
-        tracing::warn!(way_out = new.hint, "{}", new.text);
-    }
-    context.node.findings.warn(NAME, warning);
 }
 
 fn hash(text: &str) -> u64 {

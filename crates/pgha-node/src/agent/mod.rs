@@ -33,6 +33,7 @@ use pgha_raft::{RoleView, StateView};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::{Binaries, Context, Event, Joined, Published};
 use crate::findings::COMMITS_BLOCKED;
@@ -160,8 +161,8 @@ struct InFlight {
     stuck: bool,
     adopting: Option<Epoch>,
     released: Epoch,
-    /// The counts of commits that no standby confirmed, as of when the gate opened.
-    unconfirmed: [u64; 2],
+    /// The test login to the postmaster with this process id.
+    library_test: Option<(u32, AbortOnDropHandle<()>)>,
 }
 
 impl Agent {

@@ -72,13 +72,6 @@ impl Agent {
             self.context.holder.open_epoch.store(0, Ordering::Release);
         }
         local.grant = self.joined.grants.view(state.state.granted_epoch(), timing);
-        // The log usually has the commits that the proxy saw too.
-        let counts = self
-            .unconfirmed()
-            .into_iter()
-            .zip(self.in_flight.unconfirmed);
-        let counts = counts.map(|(now, before)| now.saturating_sub(before));
-        self.local.synchronous.unconfirmed = counts.max().unwrap_or_default();
         self.record_hiccup(timing);
         self.check_guard();
     }
@@ -88,15 +81,6 @@ impl Agent {
         let alive = peers.values().filter(|peer| peer.is_alive(now));
         let reports = alive.map(|peer| &peer.report).chain(&published.report);
         self.local.host.latency = latency(reports.map(|report| &report.facts));
-    }
-
-    /// The number of commits whose wait for standbys was cancelled, as seen by the proxy and in
-    /// PostgreSQL's log.
-    pub(super) fn unconfirmed(&self) -> [u64; 2] {
-        let proxied = &self.context.stats.unconfirmed_total;
-        let server = self.context.node.server.as_ref();
-        let logged = server.map_or(0, |it| it.canceled_waits.load(Ordering::Relaxed));
-        [proxied.load(Ordering::Relaxed), logged]
     }
 
     /// Kills a stalled guard together with PostgreSQL, because such a guard could not fence

@@ -2,7 +2,6 @@
 //! replicas by weight.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +10,8 @@ use pgha_core::report::{MemberReport, ReadStatus, Role};
 use pgha_core::settings::ReadMode;
 use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
 use pgha_guard::clock;
-use pgha_proxy::{OriginKey, Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
+use pgha_proxy::{OriginKey, Origins, Postmaster, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 use pgha_raft::StateView;
-use pgha_runtime::net::reachable;
 
 use super::Agent;
 use crate::findings::REPLAY_PAUSED;
@@ -38,7 +36,10 @@ impl Agent {
         let settings = &view.state.settings;
         self.record_primary_wal_end(view, peers, own);
         let (read_only, unfit_to_read) = self.replicas(view, peers, own);
-        let origins = self.origins(&view.state);
+        let origins = Origins {
+            key: Some(OriginKey::of(&view.state.replication_secret)),
+            sends_proxy_header: false,
+        };
         let ahead = primary_ahead(&view.state, peers);
         let last = view.state.last_primary.as_ref().map(|last| &last.node);
         let session_epoch = match &ahead {
@@ -72,24 +73,19 @@ impl Agent {
         });
     }
 
-    /// How client addresses are passed to PostgreSQL and to other members.
-    fn origins(&self, state: &ClusterState) -> Origins {
-        if !state.settings.client_addresses {
-            return Origins::default();
+    /// The local PostgreSQL, or why it gets no clients.
+    fn postmaster(&self) -> Result<Postmaster, &'static str> {
+        let server = self
+            .context
+            .node
+            .server
+            .as_ref()
+            .ok_or("a witness has no PostgreSQL")?;
+        if server.has_ambiguous_rules() {
+            return Err("pg_hba.conf needs proxy.client_addresses=true; see `pgha-ctl doctor`");
         }
-        Origins {
-            aliases: self
-                .worker
-                .as_ref()
-                .and_then(|worker| worker.server().aliases()),
-            key: Some(OriginKey::of(&state.replication_secret)),
-            sends_proxy_header: false,
-        }
-    }
-
-    /// Whether the local PostgreSQL would apply the `pg_hba.conf` rules for each client's address.
-    fn can_identify_clients(&self, state: &ClusterState) -> bool {
-        !state.settings.client_addresses || self.origins(state).aliases.is_some()
+        let postmaster = server.run.lock().postmaster.clone();
+        postmaster.ok_or("waiting for a test login to PostgreSQL")
     }
 
     /// Sets the time until which health checks report this replica as readable.
@@ -117,12 +113,9 @@ impl Agent {
         if let Some(epoch) = self.local.epochs.gate_open
             && epoch == view.state.epoch
         {
-            if !self.can_identify_clients(&view.state) {
-                return hold("waiting for PostgreSQL to reload pg_hba.conf");
-            }
-            return Route::Local {
-                postgres: self.local_postgres_address(),
-            };
+            return self
+                .postmaster()
+                .map_or_else(hold, |postgres| Route::Local { postgres });
         }
         if let (Some(source), Phase::Revoked(_)) = (&view.state.source, &view.state.phase) {
             return Route::Refuse {
@@ -187,9 +180,10 @@ impl Agent {
                 continue;
             }
             let address = if is_own {
-                ReadOnlyAddress::Local {
-                    postgres: self.local_postgres_address(),
-                }
+                let Ok(postgres) = self.postmaster() else {
+                    continue;
+                };
+                ReadOnlyAddress::Local { postgres }
             } else {
                 let peer = report.map(|report| &report.addresses);
                 let address = peer.unwrap_or(&member.addresses).proxy_read_only.clone();
@@ -204,16 +198,10 @@ impl Agent {
             };
             let excluded =
                 !member.tags.allow_reads() || !is_allowed_by_read_mode(&view.state, name);
-            let is_ready = !is_own || self.can_identify_clients(&view.state);
             let good = |report: &MemberReport| {
                 let is_paused = report.findings.contains_key(REPLAY_PAUSED);
                 let works = !report.disk_hangs() && !report.health.logins_fail;
-                is_readable(report)
-                    && near(report)
-                    && is_new(report)
-                    && !is_paused
-                    && is_ready
-                    && works
+                is_readable(report) && near(report) && is_new(report) && !is_paused && works
             };
             if !excluded && report.is_some_and(good) {
                 lags.push(
@@ -264,11 +252,6 @@ impl Agent {
         if let Some((end, at)) = sample {
             self.wal_history.record(end, at, max_age);
         }
-    }
-
-    /// The address at which the proxy connects to the local PostgreSQL.
-    fn local_postgres_address(&self) -> SocketAddr {
-        reachable(self.context.node.config.postgres.listen)
     }
 }
 

@@ -38,6 +38,8 @@ pub enum Event {
     Inspected(Inspection),
     /// A start failed before the guard with this number had started PostgreSQL.
     StartFailed(u64, String),
+    /// The outcome of the test login to the postmaster with this process id.
+    LibraryTested(u32, Result<pgha_proxy::Postmaster, String>),
     /// Why PostgreSQL does not start, diagnosed after this many consecutive failures.
     StartDiagnosed(u32, StartDiagnosis),
     /// PostgreSQL would now start with the left-out parameters.

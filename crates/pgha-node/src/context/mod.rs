@@ -4,7 +4,7 @@ mod agent;
 mod latency;
 mod node;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_config::Config;
@@ -12,7 +12,7 @@ use pgha_core::drill::DrillReport;
 use pgha_core::steps::View;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_proto::v1;
-use pgha_proxy::{ClientMap, Gate, ReadOnlyAdmission, Routes, Stats};
+use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats};
 use pgha_raft::{RaftNode, RoleView};
 use pgha_runtime::net;
 use tokio::sync::watch;
@@ -61,8 +61,6 @@ pub struct Context {
     pub holder: Arc<HolderShared>,
     /// The handover, by its Raft index, for which the pooler holds its clients.
     pub pools_paused: watch::Sender<Option<u64>>,
-    /// Which client each session belongs to.
-    pub client_sessions: OnceLock<Arc<ClientMap>>,
 }
 
 /// What a member has once it belongs to a cluster.
@@ -184,22 +182,16 @@ impl Context {
         server: Option<Arc<LocalPostgres>>,
         stats: Arc<Stats>,
     ) -> Self {
-        let admission = server
-            .as_ref()
-            .map_or_else(ReadOnlyAdmission::new, |server| {
-                ReadOnlyAdmission::with_signal_file(&server.layout.data_dir.join("standby.signal"))
-            });
         Self {
             node: Arc::new(Node::new(config, access, server)),
             started,
             formation,
             gate: Arc::new(Gate::new()),
-            admission: Arc::new(admission),
+            admission: Arc::default(),
             routes: watch::Sender::new(Arc::new(Routes::hold("the cluster is starting"))),
             stats,
             holder: Arc::new(HolderShared::default()),
             pools_paused: watch::Sender::new(None),
-            client_sessions: OnceLock::new(),
         }
     }
 }

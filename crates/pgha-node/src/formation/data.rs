@@ -45,7 +45,7 @@ impl Formation {
     }
 
     fn keep_data(&self) -> anyhow::Result<()> {
-        let kept = self.existing.preserve_config(self.read_record().is_some());
+        let kept = self.existing.preserve_config();
         kept.map_err(failed)
     }
 

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use pgha_core::alias_address::AliasRange;
 use pgha_core::report::Finding;
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
 use pgha_core::{ClusterState, Settings};
@@ -28,7 +27,13 @@ impl LocalPostgres {
         let files = [self.layout.hba_file(), self.layout.ident_file()];
         let read = || files.each_ref().map(|file| std::fs::read(file).ok());
         let before = read();
-        self.write_rules(state, &self.layout)?;
+        let options = self.hba_options(state)?;
+        write_authentication(&self.layout, &options)?;
+        let is_ambiguous = self.client_address_finding(state).is_some();
+        self.cache
+            .has_ambiguous_rules
+            .store(is_ambiguous, Ordering::Release);
+        *self.cache.local_networks.lock() = Some(options.local_networks);
         files::ensure_certificate(self)?;
         let (passfile, user) = (
             self.layout.passfile(),
@@ -70,28 +75,26 @@ impl LocalPostgres {
             conf_dir: directory.to_owned(),
             ..self.layout.clone()
         };
-        self.write_rules(state, &layout)?;
+        write_authentication(&layout, &self.hba_options(state)?)?;
         Ok(layout)
     }
 
-    fn write_rules(&self, state: &ClusterState, layout: &Layout) -> anyhow::Result<()> {
-        let options = self.hba_options(state)?;
-        let ports = match *layout == self.layout {
-            true => self.port_rules(&options)?,
-            // A trial.
-            false if options.local_networks.is_some() => {
-                vec![Arc::new(options.port_rules(AliasRange::default())?)]
-            }
-            false => Vec::new(),
-        };
-        Ok(write_authentication(layout, &options, &ports)?)
+    /// Whether this host's addresses have changed since the rules were written.
+    pub fn has_new_addresses(&self) -> bool {
+        let written = self.cache.local_networks.lock().clone();
+        written.is_some_and(|written| LocalNetworks::read().is_ok_and(|now| now != written))
+    }
+
+    /// Whether the rules were last written with a [`Self::client_address_finding`].
+    pub fn has_ambiguous_rules(&self) -> bool {
+        self.cache.has_ambiguous_rules.load(Ordering::Acquire)
     }
 
     /// Collects the inputs for `pg_hba.conf`.
     fn hba_options(&self, state: &ClusterState) -> anyhow::Result<HbaOptions> {
         let members = addresses(state)?;
-        // A line that a membership change has made invalid must not lock the members out.
-        let refused = refused_lines(state, &members);
+        // A line that an earlier release accepted must not lock the members out.
+        let refused = refused_lines(state);
         for error in &refused {
             tracing::warn!(
                 "{error}; the setting is ignored: remove it with `pgha-ctl settings set --unset {}`",
@@ -105,8 +108,6 @@ impl LocalPostgres {
         };
         // Without the preserved rules, anyone with a password could log in.
         let kept = read_adopted_access(&self.layout.data_dir)?;
-        let by_address = state.settings.client_addresses;
-        let local_networks = by_address.then(LocalNetworks::read).transpose()?;
         let postgres = &self.config.postgres;
         let (mut user_lines, mut server_lines) = (postgres.hba.get(), postgres.server_hba.get());
         let mut shared_lines: Vec<String> = lines(HBA_PREFIX);
@@ -119,26 +120,17 @@ impl LocalPostgres {
         user_lines.extend(shared_lines.drain(..rejects));
         if postgres.local_trust && !server_lines.is_empty() {
             // As in PostgreSQL, a container's `hba_file` replaces the rules in the data directory.
-        } else if by_address || kept.translated.is_empty() {
+        } else {
             if kept.is_initial && !kept.rules.is_empty() && server_lines.is_empty() {
                 // These rules end with one for all clients, which would hide the cluster's
                 // settings.
                 user_lines.append(&mut shared_lines);
             }
             server_lines.extend(kept.rules);
-        } else if postgres.local_trust {
-            // The translation has turned `local ... trust` into `peer`.
-            let is_local = |line: &String| line.starts_with("local");
-            user_lines.extend(kept.translated.into_iter().filter(|line| !is_local(line)));
-            server_lines.extend(kept.rules.into_iter().filter(is_local));
-            server_lines.push("local all all reject".to_owned());
-        } else {
-            user_lines.extend(kept.translated);
         }
         // Operators may have edited these lines, and an invalid one must not keep PostgreSQL from
         // starting.
-        let lint_for = (!by_address).then_some(members.as_slice());
-        user_lines.retain(|line| is_valid_line(line, lint_for));
+        user_lines.retain(is_valid_line);
         // Expand names from external files (`@/etc/admins`), so that they apply to a pooler too.
         let file = self.layout.hba_file();
         for line in user_lines.iter_mut().chain(&mut server_lines) {
@@ -163,7 +155,7 @@ impl LocalPostgres {
             has_sidecar_role: postgres.local_trust && self.has_own_role(),
             user_lines,
             server_lines,
-            local_networks,
+            local_networks: LocalNetworks::read()?,
             ident_lines: kept.ident,
             shared_lines,
             shared_maps: lines(IDENT_PREFIX),
@@ -175,7 +167,7 @@ impl LocalPostgres {
     /// previous lines, omits the invalid ones.
     fn valid_or_previous_lines(&self, lines: Vec<String>) -> Vec<String> {
         let mut known = self.cache.last_valid_hba.lock();
-        let Err(error) = lint_hba(&lines, None) else {
+        let Err(error) = lint_hba(&lines) else {
             known.clone_from(&lines);
             return lines;
         };
@@ -183,7 +175,7 @@ impl LocalPostgres {
             tracing::warn!("pg_hba.conf: {error}; the previous rules remain in effect");
             return known.clone();
         }
-        let valid = lines.into_iter().filter(|line| is_valid_line(line, None));
+        let valid = lines.into_iter().filter(is_valid_line);
         let valid: Vec<String> = valid.collect();
         match valid.is_empty() {
             true => vec!["host all all all reject".to_owned()],
@@ -191,23 +183,18 @@ impl LocalPostgres {
         }
     }
 
-    /// Reports lines in this member's configuration that are invalid or would admit every proxied
-    /// client.
-    pub fn local_hba_finding(&self, state: &ClusterState) -> Option<Finding> {
-        let members = addresses(state).ok()?;
-        let members = (!state.settings.client_addresses).then_some(members.as_slice());
-        if let Err(refused) = lint_hba(&self.config.postgres.hba.get(), members) {
+    /// Reports invalid lines in this member's configuration.
+    pub fn local_hba_finding(&self) -> Option<Finding> {
+        if let Err(refused) = lint_hba(&self.config.postgres.hba.get()) {
             return Some(Finding {
                 text: format!("postgres.hba: {refused}; the line is ignored"),
-                hint: "correct the line, or match clients by their real addresses with `pgha-ctl \
-                       settings set proxy.client_addresses=true`"
-                    .to_owned(),
+                hint: "correct the line".to_owned(),
             });
         }
         let kept = read_adopted_access(&self.layout.data_dir).ok()?;
         let file = self.layout.data_dir.join("pgha.hba");
         let hint = |what: &str| format!("{what} in {}, then run `pgha-ctl reload`", file.display());
-        if let Err(refused) = lint_hba(&kept.rules, None) {
+        if let Err(refused) = lint_hba(&kept.rules) {
             return Some(Finding {
                 text: format!(
                     "{refused}; the previously loaded rules remain in effect or, if there are none, the line is ignored"
@@ -215,8 +202,7 @@ impl LocalPostgres {
                 hint: hint("correct the line"),
             });
         }
-        let is_widened = state.settings.client_addresses && !kept.widened.is_empty();
-        is_widened.then(|| Finding {
+        (!kept.widened.is_empty()).then(|| Finding {
             text: format!(
                 "these rules, written by an earlier pgha version, allow clients from any address \
                  because their original addresses are unknown on this member: `{}`",
@@ -245,10 +231,10 @@ impl LocalPostgres {
         })
     }
 
-    /// The rules for a pooler's clients, if clients are matched by their own addresses.
+    /// The rules for a pooler's clients.
     pub fn pooler_rules(&self, state: &ClusterState) -> Option<Vec<Rule>> {
         let options = self.hba_options(state).ok()?;
-        let own = options.local_networks.as_ref()?;
+        let own = &options.local_networks;
         let others = options
             .server_lines
             .is_empty()
@@ -256,26 +242,21 @@ impl LocalPostgres {
         Some(rules_from_lines(&options.lines(), own, others))
     }
 
-    /// Reports lines that cannot match their intended clients because the proxy hides client
-    /// addresses, and how to fix that.
+    /// Reports rules that were written while the ports hid the addresses of clients. As written, they
+    /// could admit other clients than they did, so the ports serve none until an operator consents.
     pub fn client_address_finding(&self, state: &ClusterState) -> Option<Finding> {
         if state.settings.client_addresses {
             return None;
         }
-        let options = self.hba_options(state).ok()?;
-        let kept = read_adopted_access(&self.layout.data_dir).unwrap_or_default();
-        let lines = options.lines().into_iter().chain(kept.rules);
-        let lines: BTreeSet<String> = lines.filter(|line| is_address_restricted(line)).collect();
-        let lines: Vec<String> = lines.into_iter().collect();
+        let mut lines = self.hba_options(state).ok()?.lines();
+        lines.retain(|line| is_address_restricted(line));
         (!lines.is_empty()).then(|| Finding {
             text: format!(
-                "these pg_hba.conf lines are not matched against the real addresses of clients \
-                 that connect through the proxy: `{}`",
+                "its PostgreSQL gets no clients, because these pg_hba.conf lines have not been matched against \
+                 real client addresses before: `{}`",
                 lines.join("`, `")
             ),
-            hint: "run `pgha-ctl settings set proxy.client_addresses=true` to enforce the \
-                          lines as written; clients that they do not allow will then be rejected"
-                .to_owned(),
+            hint: "check the lines, then run `pgha-ctl settings set proxy.client_addresses=true`".to_owned(),
         })
     }
 }
@@ -284,8 +265,8 @@ fn is_reject(line: &str) -> bool {
     matches!(HbaLine::parse(line), Ok(Some(rule)) if rule.method.is("reject"))
 }
 
-fn is_valid_line(line: &String, members: Option<&[HbaAddress]>) -> bool {
-    match lint_hba(std::slice::from_ref(line), members) {
+fn is_valid_line(line: &String) -> bool {
+    match lint_hba(std::slice::from_ref(line)) {
         Ok(()) => true,
         Err(error) => {
             tracing::warn!("pg_hba.conf: {error}; the line is ignored");
@@ -297,7 +278,7 @@ fn is_valid_line(line: &String, members: Option<&[HbaAddress]>) -> bool {
 /// Refuses new lines in the cluster settings that no member would accept. Existing lines are not
 /// checked again.
 pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()> {
-    let refused = refused_lines(state, &addresses(state)?).into_iter();
+    let refused = refused_lines(state).into_iter();
     let mut new_errors = refused.filter(|error| before.lines.get(&error.key) != Some(&error.value));
     match new_errors.next() {
         Some(error) => Err(error.into()),
@@ -305,10 +286,10 @@ pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()
     }
 }
 
-/// Reports lines in the cluster settings that are not in effect here, because the members or pgha's
-/// rules have changed.
+/// Reports lines in the cluster settings that are not in effect here, because pgha's rules have
+/// changed.
 pub fn ineffective_lines(state: &ClusterState) -> Option<Finding> {
-    let refused = refused_lines(state, &addresses(state).ok()?);
+    let refused = refused_lines(state);
     let text: Vec<String> = refused.iter().map(ToString::to_string).collect();
     let keys: Vec<&str> = refused.iter().map(|error| error.key.as_str()).collect();
     (!refused.is_empty()).then(|| Finding {
@@ -323,10 +304,9 @@ pub fn ineffective_lines(state: &ClusterState) -> Option<Finding> {
     })
 }
 
-fn refused_lines(state: &ClusterState, members: &[HbaAddress]) -> Vec<SettingError> {
-    let members = (!state.settings.client_addresses).then_some(members);
+fn refused_lines(state: &ClusterState) -> Vec<SettingError> {
     let hba = state.settings.lines_of(HBA_PREFIX);
-    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line, members)));
+    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line)));
     let ident = state.settings.lines_of(IDENT_PREFIX);
     let ident = ident.map(|(key, line)| (key, line, check_shared_ident(line)));
     let refused = hba.chain(ident).filter_map(|(key, line, checked)| {

@@ -3,12 +3,15 @@
 use pgha_core::Mono;
 use pgha_core::continuity::RecoveryEnd;
 use pgha_postgres::session::WalPositions;
+use pgha_proxy::Postmaster;
 
 /// Reset at each start of PostgreSQL.
 #[derive(Clone, Debug, Default)]
 pub struct CurrentRun {
     /// The length of PostgreSQL's log before this run.
     pub log_start: u64,
+    /// Set once a test login has passed through the gate.
+    pub postmaster: Option<Postmaster>,
     /// The postmaster's start time in microseconds since 1970.
     pub started_at: Option<i64>,
     /// On a primary: how it left recovery, if that is known exactly.

@@ -73,7 +73,10 @@ impl LocalPostgres {
 
     pub fn hash_generated_files(&self) -> u64 {
         let layout = &self.layout;
-        let files: [PathBuf; 6] = [
+        let [direct, members] = layout.direct_hba_files();
+        let files: [PathBuf; 8] = [
+            direct,
+            members,
             layout.hba_file(),
             layout.ident_file(),
             layout.passfile(),

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
@@ -11,8 +10,7 @@ use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
 use pgha_core::discarded::DiscardedWal;
 use pgha_data::config::{
-    CheckError, LocalNetworks, PortRules, UserParameters, WalBounds, check_parameters,
-    has_archiver_in_files,
+    CheckError, LocalNetworks, UserParameters, WalBounds, check_parameters, has_archiver_in_files,
 };
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{Installation, InstallationError, Layout, compatibility};
@@ -20,7 +18,6 @@ use pgha_guard::GuardOptions;
 use pgha_postgres::session::collation::CollationComparison;
 use pgha_postgres::session::{IdentifyCache, SessionOptions};
 use pgha_runtime::scripts::ScriptHook;
-use tokio::sync::Notify;
 use tokio::sync::watch;
 
 use super::{CurrentRun, STATEMENT_TIMEOUT};
@@ -38,8 +35,6 @@ pub struct LocalPostgres {
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
     pub(super) cache: CachedState,
     pub run: Mutex<CurrentRun>,
-    /// How many canceled waits for synchronous standbys this sidecar has found in PostgreSQL's log.
-    pub canceled_waits: AtomicU64,
     /// Discarded WAL that the cluster has yet to hear of.
     pub(crate) discarded: watch::Sender<Vec<DiscardedWal>>,
     /// WAL files that were removed before the user's `archive_command` stored them, until reported.
@@ -76,7 +71,6 @@ impl LocalPostgres {
             unusable: Mutex::default(),
             cache: CachedState::default(),
             run: Mutex::default(),
-            canceled_waits: AtomicU64::default(),
             discarded: watch::Sender::default(),
             missing_in_archive: Mutex::default(),
         }
@@ -200,26 +194,6 @@ impl LocalPostgres {
         std::mem::replace(&mut *self.cache.wal_bounds.lock(), bounds) != bounds
     }
 
-    /// The environment variables that load the reserve library. `None` if it does not work, in
-    /// which case PostgreSQL starts without it.
-    pub(super) fn reserve_library_env(&self) -> Option<pgha_reserve::Variables> {
-        let provided = pgha_reserve::install(&self.layout.run_dir, self.config.reserve?);
-        let known = self.cache.reserve_library_status.lock().clone();
-        let tried = provided.and_then(|variables| {
-            if known != Some(Ok(())) {
-                pgha_reserve::check_loads(&self.installation().binary("postgres"), &variables)?;
-            }
-            Ok(variables)
-        });
-        *self.cache.reserve_library_status.lock() = Some(tried.clone().map(drop));
-        tried.ok()
-    }
-
-    /// Why PostgreSQL was last started without the reserve library.
-    pub fn reserve_library_error(&self) -> Option<String> {
-        self.cache.reserve_library_status.lock().clone()?.err()
-    }
-
     /// Whether PostgreSQL's own configuration files set an archive command.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
         has_archiver_in_files(
@@ -262,12 +236,17 @@ impl LocalPostgres {
                 minor: 0,
             },
         };
-        Self {
+        let stub = Self {
             layout,
             ..Self::new(&crate::fixtures::config(), installation)
-        }
+        };
+        *stub.cache.library.lock() = Some((None, Ok(())));
+        stub
     }
 }
+
+/// What is known of one `postgres` binary, identified by its inode and its last change.
+type LibraryVerdict = (Option<(u64, i64)>, Result<(), String>);
 
 /// Cached state of one PostgreSQL instance.
 #[derive(Debug, Default)]
@@ -284,30 +263,15 @@ pub(crate) struct CachedState {
     pub(super) last_valid_hba: Mutex<Vec<String>>,
     /// The WAL limits that the free disk space allows.
     pub(super) wal_bounds: Mutex<WalBounds>,
-    /// Whether PostgreSQL loads the reserve library. `None` before the first start.
-    pub(super) reserve_library_status: Mutex<Option<Result<(), String>>>,
+    /// Whether PostgreSQL works with pgha's library. `None` before the first start.
+    pub(super) library: Mutex<Option<LibraryVerdict>>,
     /// The result of this host's last collation comparison.
     pub(super) collations: Mutex<CollationComparison>,
     /// Until when this member may become primary despite a collation mismatch.
     pub(super) collation_accepted_until: Mutex<Mono>,
-    /// Rules for proxied clients.
-    pub(super) rules: PortRuleTracker,
-    identified: IdentifyCache,
-}
-
-/// Tracks the rules that this process has written for proxied clients.
-#[derive(Debug, Default)]
-pub(crate) struct PortRuleTracker {
-    pub(super) rules: Mutex<Rules>,
-    pub(super) written: Notify,
-    /// PostgreSQL has begun to answer.
-    pub(super) postgres_ready: Notify,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Rules {
-    pub(super) newest: Option<Arc<PortRules>>,
-    pub(super) in_force: Option<Arc<PortRules>>,
     /// The host addresses that the rules were written for.
-    pub(super) own: LocalNetworks,
+    pub(super) local_networks: Mutex<Option<LocalNetworks>>,
+    /// See [`LocalPostgres::client_address_finding`].
+    pub(super) has_ambiguous_rules: AtomicBool,
+    identified: IdentifyCache,
 }

@@ -10,9 +10,9 @@ mod declared_slots;
 mod disk_monitor;
 mod files;
 mod jobs;
+mod library;
 mod local;
 mod logins;
-mod port_rules;
 mod probe_results;
 mod prober;
 mod recovery;
@@ -43,6 +43,7 @@ pub use jobs::{
     CatchUp, JobContext, RepositoryClone, check_clone_source, check_clone_space,
     local_clone_options, query_primary, read_summary, run_job,
 };
+pub use library::LIBRARY_UNUSABLE;
 pub use local::{LocalPostgres, find_binaries};
 pub use prober::{ProbeReport, Prober};
 pub use scoped_parameters::{check_own_parameters, check_scoped};

@@ -87,6 +87,7 @@ fn plan(
 ) -> anyhow::Result<Start> {
     // Check this first: a file that is changed during a rewind is lost, or ends up in its result.
     check_no_unfinished_job(&server.layout)?;
+    server.check_library()?;
     let data_dir = &server.layout.data_dir;
     tablespaces::require_all(data_dir, server.installation().version.major)
         .map_err(anyhow::Error::msg)?;
@@ -126,7 +127,6 @@ fn plan(
         command.args.extend(["-c".to_owned(), own_file]);
     }
     let mut env = postgres_environment(&server.layout.data_dir);
-    env.extend(server.reserve_library_env().into_iter().flatten());
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
     remove_corrupt_lock_files(data_dir, &socket_lock)?;
@@ -240,9 +240,7 @@ impl LocalPostgres {
 fn listen_addresses(ip: IpAddr) -> String {
     match ip {
         _ if ip.is_unspecified() => "*".to_owned(),
-        // Proxied clients connect from IPv4 addresses.
-        IpAddr::V6(_) => format!("{ip},127.0.0.1"),
-        IpAddr::V4(_) => ip.to_string(),
+        _ => ip.to_string(),
     }
 }
 

@@ -157,7 +157,7 @@ impl LocalPostgres {
 
 /// Free bytes on the directory's file system.
 pub fn free_space(directory: &Path) -> Option<u64> {
-    pgha_reserve::free_space::free_bytes(directory)
+    pgha_data::free_space::free_bytes(directory)
 }
 
 impl ExclusiveSession {

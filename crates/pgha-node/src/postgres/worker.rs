@@ -1,7 +1,6 @@
 //! The worker, which serializes all changes to PostgreSQL.
 
-use std::collections::{BTreeMap, HashSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -245,11 +244,6 @@ impl ExclusiveSession {
             .await?
             .terminate_idle(IDLE_MIN, count, STATEMENT_TIMEOUT)
             .await
-    }
-
-    /// The addresses from which clients are logged in.
-    pub async fn logged_in(&mut self) -> Result<HashSet<SocketAddr>, SessionError> {
-        self.session().await?.logged_in(STATEMENT_TIMEOUT).await
     }
 
     /// Creates pgha's own role, and the replication role with the cluster's secret. Returns the

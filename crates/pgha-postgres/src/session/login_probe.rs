@@ -1,18 +1,15 @@
 //! Probes how PostgreSQL responds to new clients. An open session cannot show that: it keeps
-//! working while the postmaster hangs, and reveals nothing about the HBA rules.
+//! working while the postmaster hangs.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use pgha_core::alias_address;
-use pgha_data::config::PROBE;
 use pgha_data::postmaster::is_stuck;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, UnixStream};
+use tokio::net::UnixStream;
 use tokio_postgres::NoTls;
 
 use super::connect::{DEFAULT_DATABASES, config, is_database_unavailable, is_role_unusable};
@@ -101,29 +98,4 @@ impl SessionOptions {
     pub(super) fn socket(&self) -> PathBuf {
         self.socket_dir.join(format!(".s.PGSQL.{}", self.port))
     }
-}
-
-/// Whether PostgreSQL asks a client at this address for a password. Only one HBA line causes that.
-pub async fn asks_for_password(
-    postgres: SocketAddr,
-    from: Ipv4Addr,
-    limit: Duration,
-) -> io::Result<bool> {
-    tokio::time::timeout(limit, send_startup(postgres, from)).await?
-}
-
-async fn send_startup(postgres: SocketAddr, from: Ipv4Addr) -> io::Result<bool> {
-    let socket = TcpSocket::new_v4()?;
-    socket.bind((from, 0).into())?;
-    let mut stream = socket
-        .connect(alias_address::connect_address(postgres))
-        .await?;
-    // A StartupMessage of protocol 3.0 (manual, 55.7 "Message Formats").
-    let names = format!("user\0{PROBE}\0database\0{PROBE}\0\0");
-    let length = u32::try_from(names.len() + 8).map_err(io::Error::other)?;
-    let mut message = length.to_be_bytes().to_vec();
-    message.extend_from_slice(&(3_u32 << 16).to_be_bytes());
-    message.extend_from_slice(names.as_bytes());
-    stream.write_all(&message).await?;
-    Ok(stream.read_u8().await? == b'R')
 }

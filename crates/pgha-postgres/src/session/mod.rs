@@ -39,7 +39,6 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use response::{Rows, split_results};
 
 pub use actions::SessionFilter;
-pub use clients::CLIENTS_FILE;
 pub use connect::{DEFAULT_DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
 pub use fork::{ForkRowError, fork_row_name, forks_in_history, store_fork_in_history};
@@ -47,7 +46,7 @@ pub use identify::{IdentifyCache, Identity};
 pub use response::SessionError;
 pub use response::with_timeout;
 
-pub use login_probe::{LoginOutcome, asks_for_password, log_in, try_login};
+pub use login_probe::{LoginOutcome, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;
 pub use probe::{Probe, Receiver, Slot, WalPositions, WalSender};
 pub use promote::{PromoteError, Promoted};

@@ -122,7 +122,7 @@ fn names_round_trip_through_authentication_files() {
                 members: vec!["127.0.0.1".parse().unwrap()],
                 ..HbaOptions::default()
             };
-            write_authentication(&node.layout, &options, &[]).unwrap();
+            write_authentication(&node.layout, &options).unwrap();
 
             let rules = "SELECT coalesce(error, type || ' ' || array_to_string(user_name, ' | ')) \
                          FROM pg_hba_file_rules ORDER BY line_number LIMIT 7";

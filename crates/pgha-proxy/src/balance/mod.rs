@@ -88,7 +88,7 @@ impl Balancer {
 /// The key that identifies a target.
 pub(crate) fn key(target: &ReadOnlyTarget) -> String {
     match &target.address {
-        ReadOnlyAddress::Local { postgres } => postgres.to_string(),
+        ReadOnlyAddress::Local { .. } => "local".to_owned(),
         ReadOnlyAddress::Remote { address } => address.clone(),
         ReadOnlyAddress::Member { port } => port.to_string(),
     }

@@ -1,17 +1,14 @@
-//! The deadlines of one run of a primary, and the sessions bound to it.
+//! One term of sessions: its deadlines, and the sessions bound to it.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use pgha_board::gate::{Client, Term};
 use pgha_core::gate::{self, GateSetting};
 use pgha_core::{Epoch, Mono};
 
-use super::Clock;
+use super::{BootClock, Clock};
 
 /// Replaces the deadline once the cell is permanently closed.
 const CLOSED: u64 = Mono::ZERO.as_nanos();
@@ -19,61 +16,81 @@ const CLOSED: u64 = Mono::ZERO.as_nanos();
 /// A deadline that has passed, and may be extended.
 pub(super) const EXPIRED: Mono = Mono::from_nanos(1);
 
-/// How long the final messages of a server that exited in time may still be delivered. A new
-/// primary rarely serves that soon.
+/// How long a relay still delivers the final messages of a primary that was replaced. A new primary
+/// rarely serves that soon.
 const FINAL_MESSAGES_GRACE: Duration = Duration::from_millis(100);
 
-/// What all sessions of one run check before each write.
+/// What all sessions of one term have in common.
 pub(crate) struct GateCell {
+    /// The id of the term on the board.
+    term: u64,
+    is_read_only: bool,
     /// Rises when the primary is reinstated with its sessions.
     epoch: AtomicU64,
     hold_at: AtomicU64,
     close_at: AtomicU64,
-    /// Traffic was held since the last extension.
+    /// A new connection was held since the last extension.
     has_waiters: AtomicBool,
-    /// How often an extension has let held traffic go on.
-    resumptions: AtomicU64,
-    holding: AtomicBool,
     draining: AtomicBool,
     silent: AtomicBool,
     finish_until: AtomicU64,
     sessions: AtomicUsize,
-    logins: Arc<Logins>,
+    logins: Arc<AtomicUsize>,
     clock: Arc<dyn Clock>,
-    /// The server's answers pass only as long as this file is there.
-    signal_file: Option<Arc<Path>>,
 }
 
 impl GateCell {
     pub(crate) fn new(epoch: Epoch, hold_at: Mono, close_at: Mono, clock: Arc<dyn Clock>) -> Self {
         Self {
+            term: epoch.0,
+            is_read_only: false,
             epoch: AtomicU64::new(epoch.0),
             hold_at: AtomicU64::new(hold_at.min(close_at).as_nanos()),
             close_at: AtomicU64::new(close_at.as_nanos()),
             has_waiters: AtomicBool::new(false),
-            resumptions: AtomicU64::new(0),
-            holding: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             silent: AtomicBool::new(false),
             finish_until: AtomicU64::new(0),
             sessions: AtomicUsize::new(0),
             logins: Arc::default(),
             clock,
-            signal_file: None,
         }
     }
 
-    /// A cell that stays open until it is killed, and never reads the clock. For sessions that pass
-    /// the gate of another sidecar, and for reads from a replica.
-    pub(crate) fn unlimited(epoch: Epoch, clock: Arc<dyn Clock>) -> Self {
-        Self::new(epoch, Mono::NEVER, Mono::NEVER, clock)
+    /// A cell that stays open until it is killed, for sessions that pass the gate of another member.
+    pub(crate) fn unlimited(epoch: Epoch) -> Self {
+        Self::new(epoch, Mono::NEVER, Mono::NEVER, Arc::new(BootClock))
     }
 
-    /// Lets the server's answers pass only as long as that file is there.
-    pub(crate) fn with_signal_file(self, signal_file: Option<Arc<Path>>) -> Self {
+    /// A cell for the readers of this host's replica.
+    pub(crate) fn for_readers(term: u64) -> Self {
         Self {
-            signal_file,
-            ..self
+            term,
+            is_read_only: true,
+            ..Self::unlimited(Epoch::NONE)
+        }
+    }
+
+    pub(crate) const fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// What the backend of a session is told.
+    pub(crate) const fn client(&self) -> Client {
+        match self.is_read_only {
+            true => Client::Reader { term: self.term },
+            false => Client::Writer { term: self.term },
+        }
+    }
+
+    /// What the board has to say about these sessions.
+    pub(super) fn published(&self) -> Term {
+        match self.is_closed() {
+            true => Term::default(),
+            false => Term {
+                id: self.term,
+                until: self.hold_at.load(Ordering::Acquire),
+            },
         }
     }
 
@@ -86,12 +103,17 @@ impl GateCell {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
-    /// Whether a byte may pass now. The deadline is loaded first: the rule reads the clock last.
-    /// After a refusal, the next extension wakes the caller.
+    /// Whether the last deadline is still ahead, even if the cell was closed before it.
+    #[inline]
+    pub(crate) fn is_in_time(&self) -> bool {
+        let hold_at = Mono::from_nanos(self.hold_at.load(Ordering::Acquire));
+        gate::may_pass(hold_at, || self.clock.now())
+    }
+
+    /// Whether a byte may pass now. After a refusal, the next extension wakes the caller.
     #[inline]
     pub(crate) fn may_pass(&self) -> bool {
-        let hold_at = Mono::from_nanos(self.hold_at.load(Ordering::Acquire));
-        let passes = !self.is_closed() && gate::may_pass(hold_at, || self.clock.now());
+        let passes = !self.is_closed() && self.is_in_time();
         if !passes {
             self.has_waiters.store(true, Ordering::Release);
         }
@@ -103,20 +125,9 @@ impl GateCell {
         self.setting().is_open(self.clock.now())
     }
 
-    /// Whether sessions that may not pass now have to wait instead of ending.
-    pub(crate) fn keeps_sessions(&self) -> bool {
-        !self.is_closed() && self.signal_file.is_none()
-    }
-
-    /// Whether a server response may reach its client now. Only this direction checks the signal
-    /// file.
-    pub(crate) fn may_answer(&self) -> bool {
-        self.may_pass() && self.signal_file.as_ref().is_none_or(|file| file.exists())
-    }
-
     /// Whether a new session may be bound to this epoch now.
     pub(crate) fn may_enter(&self) -> bool {
-        !self.holding.load(Ordering::Acquire) && self.may_pass()
+        !self.is_draining() && self.may_pass()
     }
 
     pub(crate) fn setting(&self) -> GateSetting {
@@ -143,16 +154,9 @@ impl GateCell {
             .is_ok()
     }
 
-    /// Returns whether held traffic has to be woken after an extension.
+    /// Returns whether held connections have to be woken after an extension.
     pub(super) fn take_waiters(&self) -> bool {
-        let has_waiters = self.has_waiters.swap(false, Ordering::AcqRel);
-        self.resumptions
-            .fetch_add(has_waiters.into(), Ordering::AcqRel);
-        has_waiters
-    }
-
-    pub(crate) fn resumptions(&self) -> u64 {
-        self.resumptions.load(Ordering::Acquire)
+        self.has_waiters.swap(false, Ordering::AcqRel)
     }
 
     pub(crate) fn kill(&self) {
@@ -164,34 +168,22 @@ impl GateCell {
         self.close_at.load(Ordering::Acquire) == CLOSED
     }
 
-    pub(crate) fn hold(&self) {
-        self.holding.store(true, Ordering::Release);
-    }
-
     pub(crate) fn drain(&self) {
-        self.holding.store(true, Ordering::Release);
-        self.draining.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn resume(&self) {
-        self.draining.store(false, Ordering::Release);
-        self.holding.store(false, Ordering::Release);
+        self.draining.store(true, Ordering::SeqCst);
     }
 
     #[inline]
     pub(crate) fn is_draining(&self) -> bool {
-        self.draining.load(Ordering::Acquire)
+        self.draining.load(Ordering::SeqCst)
     }
 
-    /// Records that the server exited in time, so that clients may briefly receive its final
-    /// messages even after the epoch is over.
+    /// Lets clients briefly receive the server's final messages after the epoch is over.
     pub(crate) fn allow_final_messages(&self) {
-        let close_at = Mono::from_nanos(self.close_at.load(Ordering::Acquire));
-        let until = close_at.min(self.clock.now() + FINAL_MESSAGES_GRACE);
+        let until = self.clock.now() + FINAL_MESSAGES_GRACE;
         self.finish_until.store(until.as_nanos(), Ordering::Release);
     }
 
-    /// Whether an exited server's final messages may reach its client now. Also checked before each
+    /// Whether the server's final messages may reach its client now. Also checked before each
     /// write: this process may have been frozen, and the next primary may be serving.
     pub(crate) fn may_finish(&self) -> bool {
         let until = Mono::from_nanos(self.finish_until.load(Ordering::Acquire));
@@ -212,13 +204,13 @@ impl GateCell {
         self.sessions.load(Ordering::Acquire)
     }
 
-    /// Counts a login that reaches PostgreSQL from that address.
-    pub(crate) fn begin_login(&self, from: SocketAddr) -> Login {
-        self.logins.begin(from)
+    pub(crate) fn begin_login(&self) -> Login {
+        self.logins.fetch_add(1, Ordering::SeqCst);
+        Login(Arc::clone(&self.logins))
     }
 
-    pub(crate) fn logins(&self) -> Vec<SocketAddr> {
-        self.logins.pending()
+    pub(crate) fn logins(&self) -> usize {
+        self.logins.load(Ordering::SeqCst)
     }
 }
 
@@ -248,44 +240,11 @@ impl Drop for Permit {
     }
 }
 
-/// The logins in progress. Each has its own id, as an address may be reused before its previous
-/// login is removed.
-#[derive(Default)]
-pub(super) struct Logins(Mutex<LoginTable>);
-
-#[derive(Default)]
-struct LoginTable {
-    pending: HashMap<u64, SocketAddr>,
-    next: u64,
-}
-
-impl Logins {
-    pub(super) fn begin(self: &Arc<Self>, from: SocketAddr) -> Login {
-        let mut table = self.0.lock();
-        let number = table.next;
-        table.next += 1;
-        table.pending.insert(number, from);
-        drop(table);
-        Login {
-            logins: Arc::clone(self),
-            number,
-        }
-    }
-
-    pub(super) fn pending(&self) -> Vec<SocketAddr> {
-        self.0.lock().pending.values().copied().collect()
-    }
-}
-
-/// A login in progress, from connecting to PostgreSQL until the session is, or may be, ready.
-/// Dropping it ends the login.
-pub(crate) struct Login {
-    logins: Arc<Logins>,
-    number: u64,
-}
+/// Counts a login, from the offer to PostgreSQL until the session is ready.
+pub(crate) struct Login(Arc<AtomicUsize>);
 
 impl Drop for Login {
     fn drop(&mut self) {
-        self.logins.0.lock().pending.remove(&self.number);
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

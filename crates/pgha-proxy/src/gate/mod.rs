@@ -1,5 +1,5 @@
-//! The gate, which fences client traffic against split brain: it decides whether a read-write byte
-//! may pass.
+//! The sidecar's side of the gate: it admits read-write sessions, and publishes their deadline on
+//! the board that their backends check.
 //!
 //! Each run of a primary has its own cell with its own deadlines, and a session is bound to one
 //! cell on entry, so it never sees another run's deadline. An expired deadline only holds sessions;
@@ -7,13 +7,12 @@
 
 mod cell;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use nix::time::{ClockId, clock_gettime};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use pgha_core::gate::GateSetting;
 use pgha_core::{Epoch, Mono};
+use pgha_guard::LeaseBoard;
 use tokio::sync::Notify;
 
 pub(crate) use cell::{GateCell, Login, Permit};
@@ -31,14 +30,14 @@ pub enum GateRefused {
     Closed { epoch: Epoch },
 }
 
-/// Holds the [`GateSetting`], which the lease thread writes and every write of a session reads.
+/// Holds the [`GateSetting`], which the lease thread writes.
 ///
-/// A session's check is one atomic load and one reading of the clock. The lock guards only which
-/// cell is the current one: it is held for writing once per epoch, and shared by extensions,
-/// closing and the entry of new sessions, so that none of these waits for another.
+/// The lock guards only which cell is the current one: it is held for writing once per epoch, and
+/// shared by extensions, closing and the entry of new sessions.
 pub struct Gate {
     clock: Arc<dyn Clock>,
     current: RwLock<Arc<GateCell>>,
+    board: Mutex<Option<LeaseBoard>>,
     changed: Notify,
 }
 
@@ -60,7 +59,22 @@ impl Gate {
         Self {
             clock,
             current: RwLock::new(Arc::new(cell)),
+            board: Mutex::default(),
             changed: Notify::new(),
+        }
+    }
+
+    /// Publishes to the board of a new guard from now on.
+    pub fn attach(&self, board: &LeaseBoard) {
+        *self.board.lock() = Some(board.clone());
+        self.publish();
+    }
+
+    /// Copies the current state to the board. It is read under the lock, so the last copy is that
+    /// of the last change.
+    fn publish(&self) {
+        if let Some(board) = &*self.board.lock() {
+            board.set_term(|board| &board.writers, self.cell().published());
         }
     }
 
@@ -108,6 +122,7 @@ impl Gate {
         if !cell.extend(hold_at, close_at) {
             return Err(GateRefused::Closed { epoch });
         }
+        self.publish();
         // A mere renewal wakes no task.
         if cell.take_waiters() {
             self.changed.notify_one();
@@ -119,51 +134,29 @@ impl Gate {
     pub fn suspend(&self, epoch: Epoch) {
         if let Some(cell) = self.cell_of(epoch) {
             cell.extend(cell::EXPIRED, cell::EXPIRED);
+            self.publish();
         }
     }
 
     /// Closes the gate permanently for its current epoch.
     pub fn close(&self) {
         self.cell().kill();
+        self.publish();
         self.changed.notify_one();
     }
 
-    /// Holds new connections of `epoch` from now on while established sessions go on: the first
-    /// step of a handover. Returns whether `epoch` is the open one.
-    pub fn hold_new(&self, epoch: Epoch) -> bool {
-        self.apply_if_open(epoch, GateCell::hold)
+    /// Holds new connections of `epoch` for the next primary, along with those that PostgreSQL has
+    /// not answered yet. Established sessions go on until PostgreSQL stops.
+    pub fn drain(&self, epoch: Epoch) {
+        if let Some(cell) = self.cell_of(epoch).filter(|cell| cell.is_open()) {
+            cell.drain();
+            self.changed.notify_one();
+        }
     }
 
-    /// Closes each session of `epoch` at its next point outside a transaction, and lets no new one
-    /// in. A client that PostgreSQL has not answered yet waits for the next primary. The proxy
-    /// cannot see into encrypted sessions: they end when PostgreSQL stops.
-    pub fn drain_idle(&self, epoch: Epoch) -> bool {
-        self.apply_if_open(epoch, GateCell::drain)
-    }
-
-    /// Undoes [`hold_new`](Self::hold_new) and [`drain_idle`](Self::drain_idle), because the
-    /// handover was aborted.
-    pub fn resume(&self, epoch: Epoch) -> bool {
-        self.apply_if_open(epoch, GateCell::resume)
-    }
-
-    /// Records that PostgreSQL has exited. If the gate is still open for `epoch`, its final
-    /// messages were sent in time and may reach clients briefly after the gate closes. Returns
-    /// whether the gate was open.
-    pub fn record_server_exit(&self, epoch: Epoch) -> bool {
-        self.apply_if_open(epoch, GateCell::allow_final_messages)
-    }
-
-    /// How many sessions of `epoch` are established through this gate.
-    pub fn sessions(&self, epoch: Epoch) -> usize {
-        self.cell_of(epoch).map_or(0, |cell| cell.sessions())
-    }
-
-    /// The source addresses, as PostgreSQL sees them, of the sessions of `epoch` that are not known
-    /// to be logged in. Always includes encrypted sessions, whose state only PostgreSQL knows.
-    pub fn logins(&self, epoch: Epoch) -> Vec<SocketAddr> {
-        self.cell_of(epoch)
-            .map_or_else(Vec::new, |cell| cell.logins())
+    /// How many clients of `epoch` are logging in.
+    pub fn logins(&self, epoch: Epoch) -> usize {
+        self.cell_of(epoch).map_or(0, |cell| cell.logins())
     }
 
     fn cell_of(&self, epoch: Epoch) -> Option<Arc<GateCell>> {
@@ -238,18 +231,9 @@ impl Gate {
             clock,
         ));
         drop(current);
+        self.publish();
         self.changed.notify_one();
         Ok(())
-    }
-
-    fn apply_if_open(&self, epoch: Epoch, command: fn(&GateCell)) -> bool {
-        let cell = self.cell();
-        let open = cell.epoch() == epoch && cell.is_open();
-        if open {
-            command(&cell);
-            self.changed.notify_one();
-        }
-        open
     }
 }
 
@@ -266,15 +250,7 @@ pub struct BootClock;
 
 impl Clock for BootClock {
     fn now(&self) -> Mono {
-        // A clock that cannot be read counts as "too late": the gate shuts.
-        clock_gettime(ClockId::CLOCK_BOOTTIME)
-            .ok()
-            .and_then(|time| {
-                let seconds = u64::try_from(time.tv_sec()).ok()?;
-                let nanos = u64::try_from(time.tv_nsec()).ok()?;
-                Some(Mono::from_nanos(seconds * 1_000_000_000 + nanos))
-            })
-            .unwrap_or(Mono::NEVER)
+        pgha_guard::clock::now()
     }
 }
 

@@ -61,13 +61,13 @@ fn starts_closed_and_follows_its_deadlines() {
 }
 
 #[test]
-fn final_messages_pass_briefly_but_never_after_the_deadline() {
+fn final_messages_pass_briefly() {
     let clock = ManualClock::at(100);
     let gate = Gate::with_clock(clock.clone());
     gate.set(setting(1, 200, 1000)).unwrap();
     let permit = gate.enter().unwrap();
     assert!(!permit.may_finish());
-    assert!(gate.record_server_exit(Epoch(1)));
+    permit.allow_final_messages();
     gate.close();
     assert!(permit.may_finish() && !permit.may_pass());
     clock.set(200);
@@ -75,11 +75,6 @@ fn final_messages_pass_briefly_but_never_after_the_deadline() {
         !permit.may_finish(),
         "a process that stood still tells nothing late"
     );
-
-    gate.set(setting(2, 200, 250)).unwrap();
-    assert!(gate.record_server_exit(Epoch(2)));
-    clock.set(250);
-    assert!(!gate.cell().may_finish());
 }
 
 #[test]
@@ -89,10 +84,9 @@ fn sessions_resume_after_a_lapse_but_never_after_a_close() {
     gate.set(setting(1, 200, 300)).unwrap();
     let permit = gate.enter().unwrap();
     clock.set(300);
-    assert!(!permit.may_pass() && permit.keeps_sessions());
+    assert!(!permit.may_pass() && !permit.is_closed());
     extend(&gate, 1, 400, 500).unwrap();
     assert!(permit.may_pass());
-    assert_eq!(permit.resumptions(), 1);
     gate.close();
     let over = Err(GateRefused::Closed { epoch: Epoch(1) });
     assert_eq!(extend(&gate, 1, 400, 500), over);
@@ -109,7 +103,7 @@ fn a_reinstated_primary_keeps_its_sessions_unless_they_were_cut() {
     assert!(!permit.may_pass() && !gate.is_open());
     gate.reinstate(setting(2, 200, 300)).unwrap();
     assert!(permit.may_pass());
-    assert_eq!(gate.sessions(Epoch(2)), 1);
+    assert_eq!(permit.epoch(), Epoch(2));
     gate.close();
     gate.reinstate(setting(3, 200, 300)).unwrap();
     assert!(permit.is_closed() && gate.is_open());
@@ -125,12 +119,9 @@ fn commands_of_other_epochs_are_refused() {
     };
     assert_eq!(gate.set(setting(1, 200, 300)), refused(1));
     assert_eq!(extend(&gate, 3, 200, 300), refused(3));
-    assert!(!gate.drain_idle(Epoch(1)) && !gate.hold_new(Epoch(3)));
+    gate.drain(Epoch(1));
+    assert!(gate.may_enter());
     gate.close();
-    assert!(
-        !gate.hold_new(Epoch(2)),
-        "there is nothing to hand over behind a shut gate"
-    );
     assert!(gate.set(setting(2, 200, 300)).is_err());
     gate.set(setting(3, 200, 300)).unwrap();
     assert!(gate.is_open());
@@ -144,21 +135,15 @@ fn a_new_epoch_ends_the_sessions_of_the_old() {
     assert!(!old.may_pass() && old.is_closed());
     let new = gate.enter().unwrap();
     assert!(new.may_pass());
-    assert_eq!((gate.sessions(Epoch(1)), gate.sessions(Epoch(2))), (0, 1));
-    drop(new);
-    assert_eq!(gate.sessions(Epoch(2)), 0);
 }
 
 #[test]
-fn a_handover_holds_drains_and_resumes() {
+fn a_drain_holds_only_new_sessions() {
     let gate = open();
     let permit = gate.enter().unwrap();
-    assert!(gate.hold_new(Epoch(1)));
-    assert!(gate.enter().is_none() && gate.enter_to_cancel().is_some() && !permit.is_draining());
-    assert!(gate.drain_idle(Epoch(1)));
+    gate.drain(Epoch(1));
+    assert!(gate.enter().is_none() && gate.enter_to_cancel().is_some());
     assert!(permit.is_draining() && permit.may_pass());
-    assert!(gate.resume(Epoch(1)));
-    assert!(gate.enter().is_some() && !permit.is_draining());
 }
 
 /// Odd epochs are set with a deadline in the past, even ones with one far ahead; whatever a

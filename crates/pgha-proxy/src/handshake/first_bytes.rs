@@ -3,9 +3,10 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::time::Duration;
 
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
@@ -41,8 +42,8 @@ pub(super) enum StartupError {
 }
 
 pub(super) struct Client {
-    /// The client's real address, if known.
-    pub(super) origin: Option<SocketAddr>,
+    /// The client's real address.
+    pub(super) origin: SocketAddr,
     peer: SocketAddr,
     /// The connection comes from a local pooler.
     pub(super) is_pooled: bool,
@@ -60,10 +61,10 @@ impl Client {
             .is_ok_and(|here| here.ip().to_canonical() == POOLED);
         let mut trusted = shared.limits.trusted_proxies.iter();
         Self {
-            origin: Some(match is_pooled {
+            origin: match is_pooled {
                 true => (POOLED, peer.port()).into(),
                 false => peer,
-            }),
+            },
             peer,
             is_pooled,
             expects_proxy_header: !is_pooled && trusted.any(|network| network.contains(&peer.ip())),
@@ -74,7 +75,7 @@ impl Client {
 
     /// The address that identifies connections of the same client.
     pub(super) fn address(&self) -> IpAddr {
-        self.origin.unwrap_or(self.peer).ip()
+        self.origin.ip()
     }
 
     /// Consumes a PROXY header, if any, and takes the client's address from it. Returns true while
@@ -94,8 +95,10 @@ impl Client {
         self.expects_proxy_header = false;
         // A client on the load balancer's own host is not on this one.
         let is_here = self.peer.ip().is_loopback();
-        let client = client.filter(|client| is_here || !client.ip().to_canonical().is_loopback());
-        self.origin = client.or(self.origin);
+        let client =
+            client.map(|client| SocketAddr::new(client.ip().to_canonical(), client.port()));
+        let client = client.filter(|client| is_here || !client.ip().is_loopback());
+        self.origin = client.unwrap_or(self.origin);
         self.consume(size);
         Ok(false)
     }
@@ -110,11 +113,20 @@ impl Client {
         self.buffered.drain(..bytes.min(self.buffered.len()));
     }
 
+    /// Replaces the buffered bytes.
+    pub(super) fn replace_buffered(&mut self, bytes: Vec<u8>) {
+        self.buffered = bytes;
+    }
+
     /// Drops the first packet, whatever it is.
     pub(super) fn consume_first_packet(&mut self) {
         if let Ok(Some((_, size))) = parse_first_packet(&self.buffered) {
             self.consume(size);
         }
+    }
+
+    pub(super) fn socket(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
     }
 
     pub(super) fn into_stream(self) -> TcpStream {

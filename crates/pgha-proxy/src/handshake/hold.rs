@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{AttemptError, attempt, continue_unencrypted};
+use super::attempt::{Upstream, attempt, continue_unencrypted};
 use super::first_bytes::Client;
 use super::plan::{Candidate, Plan, plan};
+use super::waiting::AttemptError;
 use super::{Handshake, HandshakeEnd};
 use crate::limits::Limits;
 use crate::protocol::{
     CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, TOO_MANY_CONNECTIONS, error_response,
 };
-use crate::relay::Upstream;
 use crate::shared::Shared;
 use crate::stats::{Gauge, count};
 use crate::unreachable::{RETRY_FIRST, RETRY_MAX};

@@ -2,29 +2,33 @@
 //! answers them, and hold the connection while there is none.
 
 mod attempt;
+mod backend;
 mod cancel;
 mod first_bytes;
 mod hold;
+mod member;
 mod plan;
 pub(crate) mod proxy_header;
+mod waiting;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::limits::StartupSlot;
-use crate::preamble::{InvalidMac, PortKind, Preamble};
+use crate::preamble::{Forwarded, PortKind, Preamble};
 use crate::protocol::{CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION};
-use crate::relay::{Relay, Upstream, Visibility};
+use crate::relay::{Relay, Visibility};
 use crate::runtime::Worker;
 use crate::shared::Shared;
 use crate::stats::count;
-use attempt::AttemptError;
+use attempt::{Server, Upstream};
 use first_bytes::{Client, StartupError};
+use waiting::AttemptError;
 
 /// Clients send their first packet as soon as they are connected; a client that takes longer counts
 /// as silent.
@@ -57,9 +61,33 @@ pub(crate) async fn serve(
     shared: Arc<Shared>,
     worker: Arc<Worker>,
 ) {
-    // Boxed, because its state is many times that of the relay, which may live for weeks.
-    if let Some(relay) = Box::pin(admit(client, peer, port, shared, worker)).await {
-        relay.await;
+    // Boxed, because its state is many times that of a session, which may live for weeks.
+    let admitted = admit(client, peer, port, Arc::clone(&shared));
+    let Some((client, upstream, visibility)) = Box::pin(admitted).await else {
+        return;
+    };
+    let Upstream {
+        server,
+        answer,
+        permit,
+        load: _load,
+    } = upstream;
+    match server {
+        Server::Backend(backend) => {
+            backend
+                .watch((client, port), permit, &shared, &worker)
+                .await;
+        }
+        Server::Member(server) => {
+            Relay::new(
+                (client.into_stream(), server),
+                answer,
+                permit,
+                visibility,
+                &worker,
+            )
+            .await;
+        }
     }
 }
 
@@ -68,16 +96,14 @@ async fn admit(
     peer: SocketAddr,
     port: PortKind,
     shared: Arc<Shared>,
-    worker: Arc<Worker>,
-) -> Option<Relay> {
+) -> Option<(Client, Upstream, Visibility)> {
     let mut handshake = Handshake {
         client: Client::new(client, peer, &shared),
         port,
         shared,
-        worker,
     };
     let end = match handshake.admit(peer).await {
-        Ok((upstream, visibility)) => return Some(handshake.into_relay(upstream, visibility)),
+        Ok((upstream, visibility)) => return Some((handshake.client, upstream, visibility)),
         Err(end) => end,
     };
     let stats = Arc::clone(&handshake.shared.stats);
@@ -116,19 +142,17 @@ struct Handshake {
     client: Client,
     port: PortKind,
     shared: Arc<Shared>,
-    worker: Arc<Worker>,
 }
 
 impl Handshake {
     async fn admit(&mut self, peer: SocketAddr) -> Result<(Upstream, Visibility), HandshakeEnd> {
-        let (packet, size) = self.read_initial_packet(peer).await?;
+        let (packet, size) = self.read_initial_packet().await?;
         // A PROXY header is only valid before the first packet.
         let lacks_header = std::mem::take(&mut self.client.expects_proxy_header);
         if let FirstPacket::Forward(preamble) = packet {
-            let origin = self.forwarded_origin(size, peer);
-            self.client.origin = origin.map_err(|InvalidMac| HandshakeEnd::ForwardRefused)?;
-            self.client.consume(size);
-            return self.admit_forwarded(preamble, peer).await;
+            let has_origin = self.consume_preamble(size, peer)?;
+            let upstream = self.admit_forwarded(preamble, has_origin).await?;
+            return Ok((upstream, Visibility::Hidden));
         }
         if packet == FirstPacket::Cancel {
             cancel::forward(self.client.buffered(), self.port, &self.shared).await;
@@ -190,22 +214,24 @@ impl Handshake {
         Err(HandshakeEnd::Rejected(StartupError::TooManyOffers))
     }
 
-    /// The client address that the forwarding member reported. A member without the key reports
-    /// none.
-    fn forwarded_origin(
-        &self,
-        size: usize,
-        peer: SocketAddr,
-    ) -> Result<Option<SocketAddr>, InvalidMac> {
-        let Some(key) = self.shared.routes().origins.key else {
-            return Ok(None);
-        };
-        let client = Preamble::decode_client(&self.client.buffered()[..size], &key)?;
-        // To that member, a client on its own host is at 127.0.0.1.
-        let is_elsewhere = |client: &SocketAddr| {
-            client.ip().is_loopback() && client.ip() != POOLED && !peer.ip().is_loopback()
-        };
-        Ok(client.map(|client| if is_elsewhere(&client) { peer } else { client }))
+    /// Consumes the preamble of another member, and returns whether it named the client.
+    fn consume_preamble(&mut self, size: usize, peer: SocketAddr) -> Result<bool, HandshakeEnd> {
+        let key = self.shared.routes().origins.key;
+        let forwarded = key.and_then(|key| Preamble::open(&self.client.buffered()[..size], &key));
+        self.client.consume(size);
+        match forwarded.ok_or(HandshakeEnd::ForwardRefused)? {
+            Forwarded::Client(client) => {
+                // To that member, a client on its own host is at 127.0.0.1.
+                let is_elsewhere = client.ip().is_loopback()
+                    && client.ip() != POOLED
+                    && !peer.ip().to_canonical().is_loopback();
+                self.client.origin = if is_elsewhere { peer } else { client };
+                return Ok(true);
+            }
+            Forwarded::Cancel(request) => self.client.replace_buffered(request),
+            Forwarded::Anonymous => {}
+        }
+        Ok(false)
     }
 
     /// Makes one attempt and holds nothing: the other sidecar holds its client, and a forwarded
@@ -213,21 +239,25 @@ impl Handshake {
     async fn admit_forwarded(
         &mut self,
         preamble: Preamble,
-        peer: SocketAddr,
-    ) -> Result<(Upstream, Visibility), HandshakeEnd> {
+        has_origin: bool,
+    ) -> Result<Upstream, HandshakeEnd> {
         // A member sends everything at once. A sender that does not is treated like any silent
         // client.
-        let (mut packet, mut size) = self.read_initial_packet(peer).await?;
+        let (mut packet, mut size) = self.read_initial_packet().await?;
         let target = plan::forwarded(&self.shared, self.port, &preamble, packet);
         let candidate = target.ok_or(HandshakeEnd::ForwardRefused)?;
         if packet == FirstPacket::Cancel {
-            cancel::send(self.client.buffered(), candidate, &self.shared).await;
+            let request = cancel::Request::plain(self.client.buffered());
+            cancel::send(request, candidate, &self.shared).await;
             return Err(HandshakeEnd::Cancelled);
+        }
+        // Under the address of the forwarding member, the client could match rules that are not its
+        // own.
+        if !has_origin {
+            return Err(HandshakeEnd::ForwardRefused);
         }
         let upstream = attempt::attempt(&mut self.client, candidate, true, &self.shared).await;
         let mut upstream = upstream.map_err(|error| self.not_served(error, packet))?;
-        // What follows a declined offer of encryption is plain. The relay has to see it, because a
-        // handover ends sessions between their transactions.
         while is_declined(packet, &upstream.answer) {
             self.client
                 .forward_response(&upstream.answer, &upstream.permit, &self.shared.limits)
@@ -242,8 +272,7 @@ impl Handshake {
             upstream = next.map_err(|error| self.not_served(error, packet))?;
         }
         count(&self.shared.stats.forwarded_in_total);
-        let visibility = visibility(packet, self.client.buffered(), size);
-        Ok((upstream, visibility))
+        Ok(upstream)
     }
 
     fn not_served(&self, error: AttemptError, packet: FirstPacket) -> HandshakeEnd {
@@ -258,14 +287,11 @@ impl Handshake {
 
     /// Reads the very first packet. A client that does not send it promptly takes one of its
     /// address's startup slots. Clients that reconnect after a failover are prompt and need none.
-    async fn read_initial_packet(
-        &mut self,
-        peer: SocketAddr,
-    ) -> Result<(FirstPacket, usize), HandshakeEnd> {
+    async fn read_initial_packet(&mut self) -> Result<(FirstPacket, usize), HandshakeEnd> {
         if let Ok(prompt) = timeout(FIRST_PACKET_GRACE, self.first_packet()).await {
             return prompt;
         }
-        let address = self.client.origin.unwrap_or(peer).ip();
+        let address = self.client.address();
         let Some(_slot) = StartupSlot::take(&self.shared.startups, address) else {
             return Err(HandshakeEnd::Rejected(StartupError::TooManySilent));
         };
@@ -279,15 +305,6 @@ impl Handshake {
             StartupError::Closed => HandshakeEnd::ClientGone,
             error => HandshakeEnd::Rejected(error),
         })
-    }
-
-    fn into_relay(self, upstream: Upstream, visibility: Visibility) -> Relay {
-        Relay::new(
-            self.client.into_stream(),
-            upstream,
-            visibility,
-            &self.worker,
-        )
     }
 }
 

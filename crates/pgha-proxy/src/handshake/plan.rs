@@ -8,6 +8,7 @@ use pgha_core::Epoch;
 
 use crate::balance;
 use crate::gate::{Gate, Permit};
+use crate::postmaster::Postmaster;
 use crate::preamble::{PortKind, Preamble};
 use crate::protocol::FirstPacket;
 use crate::routes::{ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
@@ -16,11 +17,16 @@ use crate::shared::Shared;
 /// Where a candidate is.
 pub(super) enum Address {
     /// A PostgreSQL of this host.
-    Postgres(SocketAddr),
-    /// Another sidecar, which gets the preamble first.
+    Postgres(Postmaster),
+    Member(Member),
+}
+
+/// The port of a member.
+pub(super) enum Member {
+    /// As another sidecar reaches it, with a preamble first.
     Sidecar(String, Preamble),
-    /// A member's application port, which gets the client's bytes without a preamble.
-    Member(SocketAddr, PortKind),
+    /// As an application reaches it.
+    Port(SocketAddr, PortKind),
 }
 
 /// A server that may serve the connection, and the permit for its traffic.
@@ -94,7 +100,7 @@ pub(super) fn forwarded(
     let routes = shared.routes();
     match received.kind {
         PortKind::ReadWrite => {
-            let Route::Local { postgres } = routes.read_write else {
+            let Route::Local { postgres } = &routes.read_write else {
                 return None;
             };
             let permit = match packet {
@@ -166,15 +172,19 @@ fn all_replicas(shared: &Shared, routes: &Routes) -> Vec<Candidate> {
 fn replica(shared: &Shared, routes: &Routes, target: &ReadOnlyTarget) -> Option<Candidate> {
     let kind = PortKind::ReadOnly;
     let (address, permit) = match &target.address {
-        ReadOnlyAddress::Local { postgres } => {
-            (Address::Postgres(*postgres), shared.admission.enter()?)
-        }
+        ReadOnlyAddress::Local { postgres } => (
+            Address::Postgres(postgres.clone()),
+            shared.admission.enter()?,
+        ),
         ReadOnlyAddress::Remote { address } => {
             let preamble = preamble(shared, routes.epoch, kind)?;
-            let address = Address::Sidecar(address.clone(), preamble);
+            let address = Address::Member(Member::Sidecar(address.clone(), preamble));
             (address, shared.enter_unbound())
         }
-        ReadOnlyAddress::Member { port } => (Address::Member(*port, kind), shared.enter_unbound()),
+        ReadOnlyAddress::Member { port } => (
+            Address::Member(Member::Port(*port, kind)),
+            shared.enter_unbound(),
+        ),
     };
     let name = format!("replica {}", target.member);
     Some(Candidate::new(name, address, permit))
@@ -190,7 +200,7 @@ fn primary(
         Route::Hold { why } | Route::Refuse { why } => Err(why.clone()),
         Route::Local { postgres } => match enter(&shared.gate) {
             Some(permit) if permit.epoch() == routes.epoch => {
-                Ok(vec![local_primary(*postgres, permit)])
+                Ok(vec![local_primary(postgres, permit)])
             }
             Some(_) => Err("the primary's lease is for a different epoch".to_owned()),
             None => Err("the primary is not accepting writes".to_owned()),
@@ -206,7 +216,7 @@ fn primary(
                 .ok_or_else(|| format!("the primary {member} of epoch {epoch} was replaced"))?;
             let preamble = preamble(shared, *epoch, kind);
             let preamble = preamble.ok_or("this member does not belong to a cluster yet")?;
-            let address = Address::Sidecar(address.clone(), preamble);
+            let address = Address::Member(Member::Sidecar(address.clone(), preamble));
             let name = format!("primary {member}");
             Ok(vec![Candidate::new(name, address, permit)])
         }
@@ -214,7 +224,7 @@ fn primary(
             let member = |port: &SocketAddr| {
                 let (name, address) = (
                     format!("the member at {port}"),
-                    Address::Member(*port, kind),
+                    Address::Member(Member::Port(*port, kind)),
                 );
                 let permit = shared.enter_remote(*epoch)?;
                 Some(Candidate::new(name, address, permit))
@@ -225,9 +235,9 @@ fn primary(
     }
 }
 
-fn local_primary(postgres: SocketAddr, permit: Permit) -> Candidate {
+fn local_primary(postgres: &Postmaster, permit: Permit) -> Candidate {
     let name = "the local primary".to_owned();
-    Candidate::new(name, Address::Postgres(postgres), permit)
+    Candidate::new(name, Address::Postgres(postgres.clone()), permit)
 }
 
 fn preamble(shared: &Shared, epoch: Epoch, kind: PortKind) -> Option<Preamble> {

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::Relay;
 use super::flow::FlowStatus;
 use crate::gate::GateCell;
-use crate::protocol::{ADMIN_SHUTDOWN, TRANSACTION_RESOLUTION_UNKNOWN, error_response};
-use crate::socket::reset_on_close;
+use crate::protocol::{ADMIN_SHUTDOWN, error_response};
+use crate::socket::reset;
 use crate::stats::count;
 
 /// How long a client may take to close after its server has closed.
@@ -29,10 +29,8 @@ pub(super) enum SessionEnd {
     Broken,
     /// The gate shut.
     Cut,
-    /// Closed at an idle point because of a handover.
+    /// Closed at an idle point because the ports stop.
     Drained,
-    /// Closed before the client was given a success that no standby has confirmed.
-    Unconfirmed,
 }
 
 impl Relay {
@@ -48,9 +46,7 @@ impl Relay {
         }
         match self.pump_to_client(cx, scratch, GateCell::may_finish) {
             FlowStatus::Finished => Poll::Ready(SessionEnd::Closed),
-            FlowStatus::Broken | FlowStatus::GateShut | FlowStatus::Stopped { .. } => {
-                Poll::Ready(SessionEnd::Cut)
-            }
+            FlowStatus::Broken | FlowStatus::GateShut => Poll::Ready(SessionEnd::Cut),
             FlowStatus::Waiting => self
                 .final_messages_timer
                 .get_or_insert_with(|| Box::pin(sleep(FINAL_MESSAGES_TIMEOUT)))
@@ -60,7 +56,7 @@ impl Relay {
         }
     }
 
-    /// During a handover, closes the session with an error between two transactions.
+    /// While the ports stop, closes the session with an error between two transactions.
     pub(super) fn drain(&mut self, cx: &mut Context<'_>) -> Poll<SessionEnd> {
         let idle = self.permit.is_draining()
             && self.visibility.is_idle()
@@ -81,25 +77,6 @@ impl Relay {
             FlowStatus::GateShut => Poll::Ready(SessionEnd::Cut),
             _ => Poll::Ready(SessionEnd::Drained),
         }
-    }
-
-    /// Reports to the client that the outcome of its commit is unknown, if only `whole` messages
-    /// were forwarded so far.
-    pub(super) fn report_unconfirmed_commit(
-        &mut self,
-        cx: &mut Context<'_>,
-        whole: bool,
-    ) -> SessionEnd {
-        let message = "the wait for synchronous replication was cancelled: the transaction has \
-                       committed on this member, but could be lost in a failover";
-        let response = error_response(TRANSACTION_RESOLUTION_UNKNOWN, message);
-        if whole {
-            let gate = || self.permit.may_pass();
-            let _ = self
-                .to_client
-                .finish_with(cx, &mut self.client, &gate, &response);
-        }
-        SessionEnd::Unconfirmed
     }
 
     /// Discards what the client sends until it closes.
@@ -128,15 +105,11 @@ impl Relay {
                 self.reset();
             }
             SessionEnd::Drained => count(&stats.drained_total),
-            SessionEnd::Unconfirmed => {
-                count(&stats.unconfirmed_total);
-                reset_on_close(&self.server);
-            }
         }
     }
 
     fn reset(&self) {
-        reset_on_close(&self.client);
-        reset_on_close(&self.server);
+        reset(&self.client);
+        reset(&self.server);
     }
 }

@@ -16,11 +16,6 @@ pub(super) enum FlowStatus {
     Finished,
     /// The gate shut before a write.
     GateShut,
-    /// The remaining bytes must not be forwarded. If `whole`, all earlier ones were.
-    Stopped {
-        /// The destination has every byte up to there.
-        whole: bool,
-    },
     /// A read or write would block; the task is woken when that changes.
     Waiting,
 }
@@ -48,8 +43,7 @@ impl Flow {
     }
 
     /// Moves bytes until a read or write would block. Calls `may_pass` immediately before each
-    /// write. The callback that inspects each chunk may return an offset at which to stop
-    /// permanently.
+    /// write.
     ///
     /// After a read that does not fill the buffer, the runtime takes the socket for empty, so the
     /// next read costs no system call. The runtime's budget ends the loop of a session that always
@@ -60,7 +54,7 @@ impl Flow {
         (from, to): (&mut TcpStream, &mut TcpStream),
         may_pass: &impl Fn() -> bool,
         scratch: &mut [u8],
-        mut inspect: impl FnMut(&[u8]) -> Option<usize>,
+        mut inspect: impl FnMut(&[u8]),
     ) -> FlowStatus {
         loop {
             if !self.pending.is_empty()
@@ -82,16 +76,12 @@ impl Flow {
                 self.source_closed = true;
                 continue;
             }
-            if let Some(passes) = inspect(chunk) {
-                let whole = matches!(write(cx, to, may_pass, &chunk[..passes]), Written::All);
-                return FlowStatus::Stopped { whole };
-            }
+            inspect(chunk);
             match write(cx, to, may_pass, chunk) {
                 Written::All => {}
                 Written::Partial(count) => self.pending = chunk[count..].to_vec(),
                 Written::Failed(status) => {
-                    // Keep the bytes: the gate may be extended, or they may still pass as the
-                    // server's final messages.
+                    // Keep the bytes: they may still pass as the server's final messages.
                     self.pending = chunk.to_vec();
                     return status;
                 }
@@ -161,7 +151,6 @@ fn write(
     may_pass: &impl Fn() -> bool,
     bytes: &[u8],
 ) -> Written {
-    // P1: the clock is read here, immediately before the write.
     if !may_pass() {
         return Written::Failed(FlowStatus::GateShut);
     }

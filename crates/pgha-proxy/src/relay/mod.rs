@@ -1,4 +1,4 @@
-//! Relays an established session in both directions, checking the gate before each write.
+//! Relays an established session to another member, in both directions.
 //!
 //! One future serves both directions, and is polled when either socket is ready. It owns no buffer
 //! while it can write at once everything that it reads: all sessions of a worker share one. Only
@@ -21,9 +21,7 @@ use tokio::time::{Sleep, sleep};
 
 pub(crate) use view::Visibility;
 
-use crate::balance::LoadTicket;
-use crate::client_map::ClientMapEntry;
-use crate::gate::{GateCell, Login, Permit};
+use crate::gate::{GateCell, Permit};
 use crate::runtime::{Registration, Worker};
 use crate::socket::set_user_timeout;
 use crate::stats::count;
@@ -38,19 +36,6 @@ thread_local! {
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice());
 }
 
-/// A connection to a server that has responded.
-pub(crate) struct Upstream {
-    pub(crate) server: TcpStream,
-    /// The first bytes of the response, not yet forwarded.
-    pub(crate) answer: Vec<u8>,
-    pub(crate) permit: Permit,
-    /// Set if the server is the local PostgreSQL.
-    pub(crate) login: Option<Login>,
-    pub(crate) load: Option<LoadTicket>,
-    /// The session's entry in the client map, for operators.
-    pub(crate) client_entry: Option<ClientMapEntry>,
-}
-
 pub(crate) struct Relay {
     client: TcpStream,
     server: TcpStream,
@@ -59,37 +44,24 @@ pub(crate) struct Relay {
     permit: Permit,
     /// Whether the session ends when the server's host does not acknowledge what was sent.
     has_user_timeout: bool,
-    /// Kept until the client has the server's first ReadyForQuery; for good if the relay cannot see
-    /// that message.
-    login: Option<Login>,
     visibility: Visibility,
     registration: Registration,
     linger: Option<Pin<Box<Sleep>>>,
     final_messages_timer: Option<Pin<Box<Sleep>>>,
-    _load: Option<LoadTicket>,
-    _client_entry: Option<ClientMapEntry>,
 }
 
 impl Relay {
+    /// `answer` is what the client has yet to get of the server's first response.
     pub(crate) fn new(
-        client: TcpStream,
-        upstream: Upstream,
-        visibility: Visibility,
+        (client, server): (TcpStream, TcpStream),
+        answer: Vec<u8>,
+        permit: Permit,
+        mut visibility: Visibility,
         worker: &Arc<Worker>,
     ) -> Self {
-        let Upstream {
-            server,
-            answer,
-            permit,
-            login,
-            load,
-            client_entry,
-        } = upstream;
         count(&worker.stats.sessions_total);
         worker.stats.sessions_now.fetch_add(1, Ordering::Relaxed);
-        let mut visibility = visibility;
-        // No commit is among the first answers.
-        let _ = visibility.scan_server(&answer);
+        visibility.scan_server(&answer);
         Self {
             client,
             server,
@@ -97,13 +69,10 @@ impl Relay {
             to_client: Flow::with(answer),
             permit,
             has_user_timeout: false,
-            login,
             visibility,
             registration: Registration::enter(worker),
             linger: None,
             final_messages_timer: None,
-            _load: load,
-            _client_entry: client_entry,
         }
     }
 
@@ -121,37 +90,19 @@ impl Relay {
             |chunk| {
                 counters.count(false, chunk.len());
                 visibility.scan_client(chunk);
-                None
             },
         );
-        let down = self.pump_to_client(cx, scratch, GateCell::may_answer);
+        let down = self.pump_to_client(cx, scratch, GateCell::may_pass);
         match (up, down) {
-            (FlowStatus::GateShut, _) | (_, FlowStatus::GateShut)
-                if !self.permit.keeps_sessions() =>
-            {
-                Poll::Ready(SessionEnd::Cut)
-            }
-            (_, FlowStatus::Stopped { whole }) => {
-                Poll::Ready(self.report_unconfirmed_commit(cx, whole))
-            }
+            (FlowStatus::GateShut, _) | (_, FlowStatus::GateShut) => Poll::Ready(SessionEnd::Cut),
             (_, FlowStatus::Finished) => {
                 // PostgreSQL never half-closes. Its final messages may still be in flight, and a
                 // reset caused by further client data would destroy them.
                 self.linger = Some(Box::pin(sleep(LINGER_TIMEOUT)));
-                self.login = None;
                 self.linger(cx, scratch)
             }
-            (FlowStatus::Broken | FlowStatus::Stopped { .. }, _) | (_, FlowStatus::Broken) => {
-                Poll::Ready(SessionEnd::Broken)
-            }
-            // The bytes wait until the gate is extended or closed.
-            (FlowStatus::GateShut, _) | (_, FlowStatus::GateShut) => Poll::Pending,
-            (FlowStatus::Waiting | FlowStatus::Finished, FlowStatus::Waiting) => {
-                if self.visibility.is_ready() && self.to_client.is_empty() {
-                    self.login = None;
-                }
-                self.drain(cx)
-            }
+            (FlowStatus::Broken, _) | (_, FlowStatus::Broken) => Poll::Ready(SessionEnd::Broken),
+            (FlowStatus::Waiting | FlowStatus::Finished, FlowStatus::Waiting) => self.drain(cx),
         }
     }
 
@@ -170,7 +121,7 @@ impl Relay {
             scratch,
             |chunk| {
                 counters.count(true, chunk.len());
-                visibility.scan_server(chunk)
+                visibility.scan_server(chunk);
             },
         )
     }

@@ -17,8 +17,8 @@ fn ready(state: u8) -> Vec<u8> {
 
 fn started() -> Visibility {
     let mut session = Visibility::plain(&[]);
-    let _ = session.scan_server(&message(b'R', &[0; 4]));
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&message(b'R', &[0; 4]));
+    session.scan_server(&ready(b'I'));
     session
 }
 
@@ -26,17 +26,17 @@ fn started() -> Visibility {
 fn idle_only_after_every_answer_and_outside_a_transaction() {
     let mut session = Visibility::plain(&[]);
     assert!(!session.is_idle(), "not before the first ReadyForQuery");
-    let _ = session.scan_server(&message(b'R', &[0; 4]));
+    session.scan_server(&message(b'R', &[0; 4]));
     session.scan_client(&message(b'p', b"secret\0"));
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&ready(b'I'));
     assert!(session.is_idle());
     session.scan_client(&message(b'Q', b"begin\0"));
     assert!(!session.is_idle());
-    let _ = session.scan_server(&message(b'C', b"BEGIN\0"));
-    let _ = session.scan_server(&ready(b'T'));
+    session.scan_server(&message(b'C', b"BEGIN\0"));
+    session.scan_server(&ready(b'T'));
     assert!(!session.is_idle(), "in a transaction");
     session.scan_client(&message(b'Q', b"commit\0"));
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&ready(b'I'));
     assert!(session.is_idle());
 }
 
@@ -46,12 +46,12 @@ fn a_pipeline_is_idle_when_its_last_request_is_answered() {
     let mut two = message(b'Q', b"select 1\0");
     two.extend(message(b'Q', b"insert\0"));
     session.scan_client(&two);
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&ready(b'I'));
     assert!(
         !session.is_idle(),
         "the second request is still being worked on"
     );
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&ready(b'I'));
     assert!(session.is_idle());
 }
 
@@ -61,7 +61,7 @@ fn a_request_without_its_sync_is_not_idle() {
     session.scan_client(&message(b'P', b"\0vacuum\0\0\0"));
     assert!(!session.is_idle());
     session.scan_client(&message(b'S', b""));
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(&ready(b'I'));
     assert!(session.is_idle());
 }
 
@@ -69,53 +69,25 @@ fn a_request_without_its_sync_is_not_idle() {
 fn data_that_looks_like_ready_for_query_is_data() {
     let mut session = started();
     session.scan_client(&message(b'Q', b"select\0"));
-    let _ = session.scan_server(&message(b'D', b"Z\0\0\0\x05I"));
+    session.scan_server(&message(b'D', b"Z\0\0\0\x05I"));
     assert!(!session.is_idle());
     let mut half = message(b'D', &[b'x'; 100]);
     half.truncate(50);
     half.extend(ready(b'I'));
-    let _ = session.scan_server(&half);
+    session.scan_server(&half);
     assert!(!session.is_idle());
 }
 
 #[test]
 fn invalid_framing_hides_the_session_permanently() {
     let mut session = started();
-    let _ = session.scan_server(b"Q\0\0\0\x03");
-    let _ = session.scan_server(&ready(b'I'));
+    session.scan_server(b"Q\0\0\0\x03");
+    session.scan_server(&ready(b'I'));
     assert!(!session.is_idle());
     assert!(!Visibility::Hidden.is_idle());
     let mut session = started();
-    let _ = session.scan_server(b"Z\0\0\0\x04IIIII");
+    session.scan_server(b"Z\0\0\0\x04IIIII");
     assert!(!session.is_idle());
-}
-
-/// The warning about a cancelled wait, as PostgreSQL 15 sends it in German.
-const CANCELLED: &[u8] =
-    b"SWARNUNG\0VWARNING\0C01000\0Mstorniere Warten\0Fsyncrep.c\0L293\0RSyncRepWaitForLSN\0\0";
-
-#[test]
-fn unconfirmed_commit_is_withheld_for_any_chunk_size() {
-    let other = message(
-        b'N',
-        b"SNOTICE\0VNOTICE\0C00000\0MSyncRepWaitForLSN\0Rexec\0\0",
-    );
-    let warning = message(b'N', CANCELLED);
-    let mut stream = [other, warning].concat();
-    let passes = stream.len();
-    stream.extend(message(b'C', b"COMMIT\0"));
-    stream.extend(ready(b'I'));
-    for cut in 1..stream.len() {
-        let mut session = started();
-        let mut passed = 0;
-        let mut chunks = stream.chunks(cut);
-        let withheld = chunks.any(|chunk| {
-            let stop = session.scan_server(chunk);
-            passed += stop.unwrap_or(chunk.len());
-            stop.is_some()
-        });
-        assert!(withheld && passed == passes, "{passed} in chunks of {cut}");
-    }
 }
 
 proptest! {
@@ -140,7 +112,7 @@ proptest! {
         for cut in cuts.iter().cycle() {
             let (chunk, after) = rest.split_at((*cut).min(rest.len()));
             let stop = frames.scan(chunk, |kind, content| found.push((kind, content)));
-            prop_assert_eq!(stop, Ok(None));
+            prop_assert_eq!(stop, Ok(()));
             rest = after;
             if rest.is_empty() {
                 break;

@@ -20,8 +20,6 @@ pub(crate) struct ProtocolState {
     /// The count may stay too high (after a Sync that PostgreSQL ignores during COPY), never too
     /// low. If it is too high, the session counts as busy, and ends when PostgreSQL stops.
     unanswered: u32,
-    /// Whether the first ReadyForQuery was seen.
-    ready: bool,
     state: u8,
 }
 
@@ -32,7 +30,6 @@ impl Visibility {
             from_client: Frames::default(),
             from_server: Frames::default(),
             unanswered: 1,
-            ready: false,
             state: 0,
         });
         plain.scan_client(extra);
@@ -62,40 +59,24 @@ impl Visibility {
         }
     }
 
-    /// Scans bytes from the server. If PostgreSQL is about to report success for a commit that no
-    /// standby confirmed, returns how much of `chunk` the client may receive.
-    pub(super) fn scan_server(&mut self, chunk: &[u8]) -> Option<usize> {
+    pub(super) fn scan_server(&mut self, chunk: &[u8]) {
         let Self::Plain(ProtocolState {
             from_server,
             unanswered,
-            ready,
             state,
             ..
         }) = self
         else {
-            return None;
+            return;
         };
         let framed = from_server.scan(chunk, |kind, content| {
             if kind == READY_FOR_QUERY {
                 *unanswered = unanswered.saturating_sub(1);
-                *ready = true;
                 *state = content;
             }
         });
-        match framed {
-            Ok(after) => after.map(|after| chunk.len() - after.len()),
-            Err(_) => {
-                *self = Self::Hidden;
-                None
-            }
-        }
-    }
-
-    /// Whether the session is known to be logged in.
-    pub(super) fn is_ready(&self) -> bool {
-        match self {
-            Self::Hidden => false,
-            Self::Plain(view) => view.ready,
+        if framed.is_err() {
+            *self = Self::Hidden;
         }
     }
 
@@ -120,22 +101,10 @@ const LENGTH_BYTES: u32 = 4;
 /// ReadyForQuery, the one message whose content matters: a byte with the transaction's state.
 pub(super) const READY_FOR_QUERY: u8 = b'Z';
 
-/// NoticeResponse, of which PostgreSQL sends few.
-const NOTICE: u8 = b'N';
-/// Only this much of a notice is inspected. The source location fields come last, but the relevant
-/// notice is short.
-const NOTICE_BYTES_MAX: usize = 8 * 1024;
-/// The `R` field (manual, 55.8) of the warning that a wait for standbys was cancelled, after which
-/// PostgreSQL still reports the commit as successful. Matches the routine's name because the text
-/// may be translated.
-const CANCELLED_WAIT: &[u8] = b"\0RSyncRepWaitForLSN\0";
-
 /// Tracks message boundaries in a PostgreSQL protocol stream (manual, 55.1.1) across chunks of any
 /// size, without buffering the messages.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    /// The content of the present message, if that is a notice.
-    notice: Option<Vec<u8>>,
     /// A header, or a header and one byte of ReadyForQuery, that is not complete.
     partial: [u8; HEADER_BYTES + 1],
     partial_bytes: u8,
@@ -149,23 +118,18 @@ pub(super) struct NotFramed;
 
 impl Frames {
     /// Calls `found` with type and first content byte (zero but for ReadyForQuery) of each message
-    /// that begins in `chunk`. Stops after a notice that a wait for standbys was cancelled, and
-    /// returns what follows it.
-    pub(super) fn scan<'a>(
+    /// that begins in `chunk`.
+    pub(super) fn scan(
         &mut self,
-        mut chunk: &'a [u8],
+        mut chunk: &[u8],
         mut found: impl FnMut(u8, u8),
-    ) -> Result<Option<&'a [u8]>, NotFramed> {
+    ) -> Result<(), NotFramed> {
         loop {
             let skipped = (self.skip as usize).min(chunk.len());
             self.skip -= skipped as u32;
-            let (content, rest) = chunk.split_at(skipped);
-            chunk = rest;
-            if self.notice.is_some() && self.was_wait_cancelled(content) {
-                return Ok(Some(chunk));
-            }
+            chunk = &chunk[skipped..];
             let Some((&first, _)) = chunk.split_first() else {
-                return Ok(None);
+                return Ok(());
             };
             let kind = if self.partial_bytes == 0 {
                 first
@@ -179,7 +143,7 @@ impl Frames {
             chunk = &chunk[taken..];
             if have + taken < needed {
                 self.partial_bytes = (have + taken) as u8;
-                return Ok(None);
+                return Ok(());
             }
             self.partial_bytes = 0;
             self.skip = self.content_left(needed)?;
@@ -188,27 +152,8 @@ impl Frames {
             } else {
                 0
             };
-            if kind == NOTICE {
-                self.notice = Some(Vec::new());
-            }
             found(kind, content);
         }
-    }
-
-    /// Buffers the next part of a notice, and checks the notice once it is complete.
-    fn was_wait_cancelled(&mut self, content: &[u8]) -> bool {
-        let is_complete = self.skip == 0;
-        let Some(notice) = &mut self.notice else {
-            return false;
-        };
-        let capacity = NOTICE_BYTES_MAX.saturating_sub(notice.len());
-        notice.extend_from_slice(&content[..content.len().min(capacity)]);
-        if !is_complete {
-            return false;
-        }
-        let notice = self.notice.take().unwrap_or_default();
-        let mut windows = notice.windows(CANCELLED_WAIT.len());
-        windows.any(|window| window == CANCELLED_WAIT)
     }
 
     /// Whether the stream is between two messages.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::common::{
-    Behavior, Client, Rig, Server, message, open, startup, tag, unused_address, wait_until,
+    Behavior, Client, Rig, Server, key, message, open, startup, tag, unused_address, wait_until,
 };
 use pgha_core::{ClusterId, Epoch};
-use pgha_proxy::{ClusterTag, PortKind, Preamble};
+use pgha_proxy::{ClusterTag, OriginKey, PortKind, Preamble};
 
 fn preamble(epoch: u64) -> Preamble {
     Preamble {
@@ -19,7 +19,7 @@ fn preamble(epoch: u64) -> Preamble {
 /// Connects and sends a sidecar's preamble and the startup message.
 async fn connect_as_sidecar(rig: &Rig, preamble: Preamble) -> Client {
     let mut client = Client::connect(rig.read_write).await;
-    let mut sent = preamble.encode().to_vec();
+    let mut sent = preamble.encode_with_client(([192, 0, 2, 7], 1).into(), &key());
     sent.extend(startup());
     client.send(&sent).await;
     client
@@ -30,7 +30,7 @@ async fn a_client_of_another_member_reaches_the_primary_through_its_gate() {
     let (primary, other, server) = Rig::pair().await;
     let mut client = Client::login(other.read_write).await;
     assert_eq!(client.query("hello").await, "hello");
-    assert_eq!(primary.gate.sessions(Epoch(1)), 1);
+    assert_eq!(primary.count(|stats| &stats.sessions_now), 1);
     assert_eq!(primary.count(|stats| &stats.forwarded_in_total), 1);
     assert_eq!(other.count(|stats| &stats.forwarded_out_total), 1);
     primary.clock.jump_to(120_000);
@@ -70,6 +70,24 @@ async fn only_the_exact_epoch_and_cluster_are_served() {
         .await
         .expect_login()
         .await;
+    rig.stop().await;
+}
+
+/// Under the sender's own address, the client could match a rule for that host.
+#[tokio::test]
+async fn a_client_whose_address_no_member_has_signed_is_refused() {
+    let (rig, server) = Rig::primary(Behavior::Normal).await;
+    let forged = OriginKey::of(&pgha_core::Secret::new("guessed".to_owned()));
+    let address = ([192, 0, 2, 7], 1).into();
+    for sent in [
+        preamble(1).encode().to_vec(),
+        preamble(1).encode_with_client(address, &forged),
+    ] {
+        let mut client = Client::connect(rig.read_write).await;
+        client.send(&[sent, startup()].concat()).await;
+        client.expect_close().await;
+    }
+    assert_eq!(server.connections(), 0);
     rig.stop().await;
 }
 
@@ -184,7 +202,7 @@ async fn a_new_epoch_resets_sessions_with_the_primary_of_the_old_one() {
 async fn cancel_requests_find_the_primary() {
     let (primary, other, server) = Rig::pair().await;
     // Cancel requests pass even while new connections are held.
-    assert!(primary.gate.hold_new(Epoch(1)));
+    primary.gate.drain(Epoch(1));
     for port in [primary.read_write, other.read_write] {
         let mut client = Client::connect(port).await;
         client.cancel(b"key+code").await;

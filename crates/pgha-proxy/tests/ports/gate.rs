@@ -136,7 +136,7 @@ async fn replies_not_yet_delivered_are_discarded() {
         let last = parking_lot::Mutex::new((0, std::time::Instant::now()));
         move || {
             let mut last = last.lock();
-            let now = stats.bytes_to_client_total();
+            let now = stats.bytes_total()[1];
             if now == 0 || now != last.0 {
                 *last = (now, std::time::Instant::now());
             }

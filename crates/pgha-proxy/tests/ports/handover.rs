@@ -1,11 +1,13 @@
 //! A switchover, as clients see it.
 
-use crate::common::{Behavior, Client, Rig, SSL, Server, message, wait_until};
+use crate::common::{Behavior, Client, Rig, Server, TIMEOUT, message, wait_until};
 use pgha_core::Epoch;
 
 #[tokio::test]
-async fn drain_closes_idle_sessions_and_lets_busy_ones_finish() {
-    let (rig, server) = Rig::primary(Behavior::Normal).await;
+async fn stopping_relay_closes_idle_sessions_and_lets_busy_ones_finish() {
+    let rig = Rig::with_limits(|limits| limits.shutdown_grace = TIMEOUT);
+    let server = Server::start(Behavior::Normal).await;
+    rig.relay_to(server.address);
     let mut idle = Client::login(rig.read_write).await;
     let mut transaction = Client::login(rig.read_write).await;
     transaction.query("begin").await;
@@ -16,7 +18,7 @@ async fn drain_closes_idle_sessions_and_lets_busy_ones_finish() {
     })
     .await;
 
-    assert!(rig.gate.drain_idle(Epoch(1)));
+    rig.shutdown.cancel();
     assert!(idle.error().await.contains("57P01"));
     idle.expect_close().await;
 
@@ -24,13 +26,12 @@ async fn drain_closes_idle_sessions_and_lets_busy_ones_finish() {
     assert_eq!(transaction.query("commit").await, "commit");
     assert!(transaction.error().await.contains("57P01"));
 
-    wait_until("the drained ends", || rig.gate.sessions(Epoch(1)) == 1).await;
     server.answer.notify_one();
     assert_eq!(waiting.message().await.0, b'D');
     assert_eq!(waiting.message().await.0, b'Z');
     assert!(waiting.error().await.contains("57P01"));
-    wait_until("the last end", || rig.gate.sessions(Epoch(1)) == 0).await;
-    assert_eq!(rig.count(|stats| &stats.drained_total), 3);
+    rig.wait_for_count("the ends", 3, |stats| &stats.drained_total)
+        .await;
     assert_eq!(rig.count(|stats| &stats.cut_total), 0);
     rig.stop().await;
 }
@@ -40,8 +41,8 @@ async fn reconnects_are_held_and_served_by_the_new_primary() {
     let (old, _server) = Rig::primary(Behavior::Normal).await;
     let (new, next) = (Rig::start(), Server::start(Behavior::Normal).await);
     let mut client = Client::login(old.read_write).await;
-    old.gate.drain_idle(Epoch(1));
-    assert!(client.error().await.contains("57P01"));
+    old.gate.drain(Epoch(1));
+    assert_eq!(client.query("until the stop").await, "until the stop");
     let mut again = Client::begin_login(old.read_write).await;
     old.wait_for_held(1).await;
     old.gate.close();
@@ -56,43 +57,15 @@ async fn reconnects_are_held_and_served_by_the_new_primary() {
 }
 
 #[tokio::test]
-async fn a_login_under_way_is_waited_for_and_then_drained() {
-    let (rig, server) = Rig::primary(Behavior::Challenges).await;
+async fn a_login_under_way_is_waited_for() {
+    let (rig, _server) = Rig::primary(Behavior::Challenges).await;
     let mut client = Client::begin_login(rig.read_write).await;
     assert_eq!(client.message().await.0, b'R');
-    assert_eq!(rig.gate.logins(Epoch(1)), server.peers());
-
-    assert!(rig.gate.drain_idle(Epoch(1)));
+    rig.gate.drain(Epoch(1));
+    assert_eq!(rig.gate.logins(Epoch(1)), 1);
     client.send(&message(b'p', b"secret\0")).await;
     client.expect_login().await;
-    assert!(client.error().await.contains("57P01"));
-    client.expect_close().await;
-    wait_until("the end of the login", || {
-        rig.gate.logins(Epoch(1)).is_empty()
-    })
-    .await;
-    rig.stop().await;
-}
-
-#[tokio::test]
-async fn established_session_is_not_a_pending_login() {
-    let (rig, _server) = Rig::primary(Behavior::Normal).await;
-    let mut client = Client::login(rig.read_write).await;
-    client.query("begin").await;
-    assert!(rig.gate.logins(Epoch(1)).is_empty());
-    assert_eq!(rig.gate.sessions(Epoch(1)), 1);
-    rig.stop().await;
-}
-
-#[tokio::test]
-async fn encrypted_session_counts_as_a_login_until_closed() {
-    let (rig, server) = Rig::primary(Behavior::AcceptsEncryption).await;
-    let mut client = Client::connect(rig.read_write).await;
-    assert_eq!(client.request_encryption(SSL).await, b'S');
-    assert!(rig.gate.drain_idle(Epoch(1)));
-    assert_eq!(rig.gate.logins(Epoch(1)), server.peers());
-    drop(client);
-    wait_until("its end", || rig.gate.logins(Epoch(1)).is_empty()).await;
+    wait_until("the end of the login", || rig.gate.logins(Epoch(1)) == 0).await;
     rig.stop().await;
 }
 
@@ -102,10 +75,9 @@ async fn unanswered_client_is_served_by_the_new_primary() {
     let (new, next) = (Rig::start(), Server::start(Behavior::Normal).await);
     let mut client = Client::begin_login(old.read_write).await;
     wait_until("the startup message", || silent.packets().len() == 1).await;
-    assert!(old.gate.drain_idle(Epoch(1)));
+    old.gate.drain(Epoch(1));
     old.wait_for_held(1).await;
-    assert_eq!(old.gate.sessions(Epoch(1)), 0);
-    assert!(old.gate.logins(Epoch(1)).is_empty());
+    assert_eq!(old.gate.logins(Epoch(1)), 0);
     old.gate.close();
     new.serve(2, next.address);
     old.forward(2, new.read_write);
@@ -115,23 +87,12 @@ async fn unanswered_client_is_served_by_the_new_primary() {
 }
 
 #[tokio::test]
-async fn aborted_handover_serves_held_clients() {
-    let (rig, _server) = Rig::primary(Behavior::Normal).await;
-    assert!(rig.gate.hold_new(Epoch(1)));
-    let mut client = Client::begin_login(rig.read_write).await;
-    rig.wait_for_held(1).await;
-    assert!(rig.gate.resume(Epoch(1)));
-    client.expect_login().await;
-    rig.stop().await;
-}
-
-#[tokio::test]
 async fn shutdown_drains_idle_sessions_and_resets_busy_ones() {
     let rig = Rig::with_limits(|limits| {
         limits.shutdown_grace = std::time::Duration::from_millis(200);
     });
     let server = Server::start(Behavior::Normal).await;
-    rig.serve(1, server.address);
+    rig.relay_to(server.address);
     let mut idle = Client::login(rig.read_write).await;
     let mut busy = Client::login(rig.read_write).await;
     busy.query("begin").await;

@@ -62,7 +62,7 @@ async fn nothing_is_answered_while_held_and_then_the_server_answers() {
     client.expect_login().await;
     assert_eq!(client.query("hello").await, "hello");
     rig.wait_for_held(0).await;
-    assert_eq!(rig.gate.sessions(pgha_core::Epoch(1)), 1);
+    assert_eq!(rig.count(|stats| &stats.sessions_now), 1);
     rig.stop().await;
 }
 
@@ -74,7 +74,7 @@ async fn a_route_without_an_open_gate_of_its_epoch_holds() {
         routes.epoch = pgha_core::Epoch(2);
         routes.session_epoch = routes.epoch;
         routes.read_write = Route::Local {
-            postgres: server.address,
+            postgres: rig.postmaster(server.address),
         };
     });
     rig.gate.set(open(1)).unwrap();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pgha_core::Epoch;
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use pgha_proxy::PortKind;
 
 use crate::common::{Behavior, Client, Rig, SSL, Server, packet, wait_until};

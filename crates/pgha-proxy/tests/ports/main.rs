@@ -1,5 +1,6 @@
 //! The ports as clients see them. A single test binary, to save link time.
 
+mod commit_wait;
 mod common;
 mod forward;
 mod gate;
@@ -10,4 +11,5 @@ mod pooler;
 mod postgres;
 mod proxy_header;
 mod read_only;
+mod real;
 mod standalone;

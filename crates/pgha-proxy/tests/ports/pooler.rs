@@ -2,7 +2,7 @@
 
 use crate::common::{Client, Rig};
 use pgha_core::Epoch;
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use pgha_proxy::PortKind;
 
 #[tokio::test]

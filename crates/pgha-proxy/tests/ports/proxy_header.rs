@@ -2,7 +2,7 @@
 
 use crate::common::{Behavior, Client, Rig, SSL, Server, startup};
 use pgha_core::Epoch;
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use pgha_proxy::PortKind;
 
 const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 127.0.0.1 40000 5432\r\n";

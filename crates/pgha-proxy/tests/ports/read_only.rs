@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use crate::common::{Behavior, Client, Rig, Server, unused_address};
 use pgha_core::Epoch;
-use pgha_proxy::{ReadOnlyAddress, ReadOnlyTarget};
+use pgha_proxy::{Postmaster, ReadOnlyAddress, ReadOnlyTarget};
 
-fn local(postgres: SocketAddr) -> ReadOnlyTarget {
+fn local(postgres: Postmaster) -> ReadOnlyTarget {
     let address = ReadOnlyAddress::Local { postgres };
     ReadOnlyTarget {
         member: "local".into(),
@@ -33,7 +33,7 @@ async fn replica() -> (Rig, Server) {
     let (rig, server) = (Rig::start(), Server::start(Behavior::Normal).await);
     rig.route(|routes| {
         routes.epoch = Epoch(1);
-        routes.read_only = vec![local(server.address)];
+        routes.read_only = vec![local(rig.postmaster(server.address))];
         routes.fallback_to_primary = false;
     });
     rig.admission.set(Epoch(1), true).unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::Routing;
 use anyhow::{Context as _, bail};
 use pgha_config::{Config, PoolMode, PoolerConfig};
-use pgha_core::alias_address::POOLED;
+use pgha_core::clients::POOLED;
 use pgha_core::report::{Finding, PoolReport};
 use pgha_data::files::blocking_io;
 use pgha_node::context::Event;

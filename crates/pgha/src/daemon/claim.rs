@@ -106,12 +106,9 @@ impl Claimed {
         );
         let (server, stats) = (self.server.clone(), self.bound.ports.stats());
         let access = Arc::new(access);
-        let visits = self.bound.track_clients(&config);
-        let context = Context::new(config, started, access, formation, server, stats);
-        if let Some(visits) = visits {
-            let _ = context.client_sessions.set(visits);
-        }
-        Ok(context)
+        Ok(Context::new(
+            config, started, access, formation, server, stats,
+        ))
     }
 }
 

@@ -8,7 +8,7 @@ use pgha_api::services::{apply_deferred_settings, copy_source_rules, report_recl
 use pgha_health::{HealthMonitor, doctor, failover_drill};
 use pgha_node::context::Context;
 use pgha_node::operations::local_operations;
-use pgha_node::{facts, hba_reload, prewarm};
+use pgha_node::{facts, prewarm};
 use pgha_notify::{ProblemSource, Problems};
 use pgha_proxy::PoolerFence;
 use pgha_routing::{Routing, pooler};
@@ -45,10 +45,6 @@ pub(super) fn start(
     );
     if node.server.is_some() {
         node.supervise(
-            "authentication rules",
-            hba_reload::watch_hba_reload(Arc::clone(node)),
-        );
-        node.supervise(
             "discarded WAL",
             pgha_node::discarded_wal::run(Arc::clone(node)),
         );
@@ -58,7 +54,7 @@ pub(super) fn start(
         );
         node.supervise("prewarm", prewarm::run(Arc::clone(context)));
     }
-    pgha_health::tasks::start(health, context.client_sessions.get().cloned());
+    pgha_health::tasks::start(health);
     pgha_major_upgrade::start(node);
     pooler::start(&routing, pooler_fence);
     if let Some(backups) = &features.backups {

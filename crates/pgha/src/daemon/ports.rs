@@ -11,8 +11,7 @@ use pgha_core::report::Finding;
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_node::rundir;
-use pgha_postgres::session::CLIENTS_FILE;
-use pgha_proxy::{ClientMap, ClusterTag, Limits, Ports, Wiring};
+use pgha_proxy::{ClusterTag, Limits, Ports, Wiring};
 use pgha_raft::RaftService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -41,22 +40,6 @@ impl BoundPorts {
             http: bind("http.listen", listeners.http)?,
             ports,
         })
-    }
-
-    /// Starts recording each session's client address, for `pgha.clients()`.
-    pub(super) fn track_clients(&mut self, config: &Config) -> Option<Arc<ClientMap>> {
-        if config.witness {
-            return None;
-        }
-        let directory = &config.postgres.socket_dir;
-        let file = directory.join(CLIENTS_FILE);
-        match std::fs::create_dir_all(directory).and_then(|()| ClientMap::open(&file)) {
-            Ok(visits) => Some(self.ports.set_client_map(Arc::new(visits))),
-            Err(error) => {
-                tracing::warn!(%error, "could not open {}: pgha.clients() cannot report client addresses", file.display());
-                None
-            }
-        }
     }
 }
 

@@ -67,13 +67,22 @@ pub(super) async fn prepare(cluster: &mut Cluster, name: &str) -> anyhow::Result
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value))
     .collect();
+    start_with(cluster, name, environment)?;
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
+}
+
+/// Starts a stopped member with these variables in its sidecar, its guard and its PostgreSQL.
+pub(super) fn start_with(
+    cluster: &mut Cluster,
+    name: &str,
+    environment: Vec<(String, String)>,
+) -> anyhow::Result<()> {
     let bin_dir = cluster.scratch.path().join(format!("{name}-programs"));
     wrap_postgres(&bin_dir, &environment)?;
     let member = cluster.member_mut(name)?;
     member.environment = environment;
     member.set_flag("--pg-bin-dir", &bin_dir.display().to_string());
-    member.start()?;
-    cluster.wait_healthy(TIMEOUT).await.map(drop)
+    member.start()
 }
 
 /// The guard starts PostgreSQL with its own environment, so a wrapper script adds the clock
@@ -89,7 +98,8 @@ fn wrap_postgres(directory: &Path, environment: &[(String, String)]) -> anyhow::
     }
     let mut script = "#!/bin/sh\n".to_owned();
     for (name, value) in environment {
-        script.push_str(&format!("export {name}={value}\n"));
+        // This appends to pgha's own `LD_PRELOAD`.
+        script.push_str(&format!("export {name}=\"${{{name}:+${name} }}{value}\"\n"));
     }
     script.push_str(&format!("exec {}/postgres \"$@\"\n", real.display()));
     let path = directory.join("postgres");

@@ -63,10 +63,9 @@ pub(super) async fn prepare(
     for name in names {
         super::processes::stop_member(cluster, name, TIMEOUT).await?;
         let environment = environment(cluster.scratch.path(), rate_ppm)?;
-        let member = cluster.member_mut(name)?;
+        let member = cluster.member(name)?;
         anyhow::ensure!(member.environment.is_empty(), "{name} has another clock");
-        member.environment = environment;
-        member.start()?;
+        super::clock::start_with(cluster, name, environment)?;
         cluster.wait_healthy(TIMEOUT).await?;
     }
     Ok(())

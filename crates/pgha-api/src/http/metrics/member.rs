@@ -114,11 +114,7 @@ const CLIENTS_MAX: usize = 10;
 
 /// The clients with the most sessions on this member's PostgreSQL.
 pub(super) fn client_metrics(http: &HttpState) -> MetricFamily {
-    let busiest = http
-        .client_sessions
-        .get()
-        .map(|visits| visits.busiest(CLIENTS_MAX));
-    let busiest = busiest.unwrap_or_default().into_iter();
+    let busiest = http.stats.busiest_clients(CLIENTS_MAX).into_iter();
     let samples = busiest.map(|(client, count)| (vec![client.to_string()], count as f64));
     labelled(
         "pgha_client_sessions",
@@ -204,10 +200,9 @@ pub(super) fn disk_metrics(http: &HttpState) -> Vec<MetricFamily> {
 }
 
 pub(super) fn proxy_metrics(stats: &Stats) -> impl Iterator<Item = MetricFamily> {
-    let bytes = [
-        ("bytes_to_server_total", stats.bytes_to_server_total()),
-        ("bytes_to_client_total", stats.bytes_to_client_total()),
-    ];
+    let bytes = ["bytes_to_server_total", "bytes_to_client_total"]
+        .into_iter()
+        .zip(stats.bytes_total());
     let counters = stats.counters().into_iter().chain(bytes);
     counters.map(|(name, value)| {
         let kind = if name.ends_with("_now") {

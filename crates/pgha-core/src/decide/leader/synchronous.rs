@@ -34,9 +34,6 @@ pub(super) fn reconcile(
             at: input.fresh.at.clone(),
         };
         decision.propose(Command::Synchronize(change));
-    } else if let Some(commits) = unconfirmed(input, record, standbys) {
-        let epoch = record.epoch;
-        decision.propose(Command::Unconfirmed { epoch, commits });
     } else if let Some(command) = local_commits(input.state, record, standbys) {
         decision.propose(command);
     }
@@ -54,15 +51,6 @@ fn local_commits(
     let reported = standbys.synchronous_commit.as_ref()?;
     let value = (!waits_for_replicas(reported)).then(|| reported.clone());
     (entry.local_commits != value).then_some(Command::LocalCommits { epoch, value })
-}
-
-/// The number of unconfirmed commits, if it should be journaled. When many clients cancel at once,
-/// the journal follows in steps of 10%, because each update is a Raft entry.
-fn unconfirmed(input: &Input<'_>, record: &PrimaryRecord, standbys: &Standbys) -> Option<u64> {
-    let entry = input.state.journal.iter().rev();
-    let mut entry = entry.filter(|entry| entry.epoch == record.epoch);
-    let known = entry.next()?.unconfirmed;
-    (standbys.unconfirmed > known + known / 10).then_some(standbys.unconfirmed)
 }
 
 fn plan_step(

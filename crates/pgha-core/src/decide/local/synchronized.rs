@@ -58,8 +58,6 @@ pub struct Synchronized {
     pub(in crate::decide) unblocked_at: Mono,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
     reconnecting: (BTreeSet<MemberName>, Mono),
-    /// See [`crate::report::Standbys::unconfirmed`].
-    pub unconfirmed: u64,
     /// See [`crate::report::Standbys::synchronous_commit`].
     pub synchronous_commit: Option<String>,
     /// See [`crate::report::Standbys::opted_out`].

@@ -105,7 +105,6 @@ pub(in crate::decide) fn standbys_report(input: &Input<'_>) -> Option<Standbys> 
         done: done.map(|synchronous| synchronous.index),
         caught_up: standbys_to_wait_for(input, probe),
         connected: local.connected(probe),
-        unconfirmed: if is_open { local.unconfirmed } else { 0 },
         synchronous_commit: local.synchronous_commit.clone(),
         routed_ms: routed_ms(input).filter(|_| is_open),
         stall: commits::stall(input),

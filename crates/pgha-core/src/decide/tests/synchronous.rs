@@ -220,32 +220,6 @@ fn commits_wait_for_another_site() {
 }
 
 #[test]
-fn commits_without_a_standby_are_journaled() {
-    let mut scene = synchronous(SyncMode::Sync);
-    let journal_after = |scene: &mut Scene, unconfirmed| {
-        let mut report = serving_primary();
-        report.standbys = Some(Standbys {
-            caught_up: [name(1), name(3)].into(),
-            unconfirmed,
-            ..Standbys::default()
-        });
-        scene.receive(report);
-        let proposed = scene.decide().actions.into_iter().find_map(|action| {
-            let Action::Propose(command) = action else {
-                return None;
-            };
-            matches!(*command, Command::Unconfirmed { .. }).then_some(*command)
-        });
-        proposed
-            .into_iter()
-            .for_each(|command| scene.apply(command));
-        scene.state.journal.last().expect("the epoch").unconfirmed
-    };
-    let journaled = [0, 1, 2, 40, 43, 45, 3].map(|commits| journal_after(&mut scene, commits));
-    assert_eq!(journaled, [0, 1, 2, 40, 40, 45, 45]);
-}
-
-#[test]
 fn asynchronous_again_by_one_entry() {
     let mut scene = synchronous(SyncMode::Async);
     report_caught_up(&mut scene, &[1, 3], None);
@@ -338,27 +312,6 @@ fn a_primary_opens_once_a_standby_has_its_existing_wal() {
     answers(&mut unwaited, vec![sender(3, 0x1000)]);
     let barrier = |action: &Action| matches!(action, Action::Synchronize { barrier: true, .. });
     assert!(!opens(&unwaited) && unwaited.decide().actions.iter().any(barrier));
-}
-
-#[test]
-fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
-    let mut scene = restarted();
-    scene.local.record_probe(Probe {
-        at: NOW,
-        timeline: TimelineId(2),
-        received: Lsn(0x1000),
-        ..Probe::default()
-    });
-    scene.local.synchronous.unconfirmed = 3;
-    let reports = |scene: &Scene| {
-        scene
-            .own_report()
-            .standbys
-            .map(|standbys| standbys.unconfirmed)
-    };
-    assert_eq!(reports(&scene), Some(0));
-    scene.local.epochs.gate_open = Some(Epoch(2));
-    assert_eq!(reports(&scene), Some(3));
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! Adoption is refused unless every precondition holds.
 
-use std::io::{IoSlice, Read, Write};
-use std::os::fd::AsRawFd;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use pgha_core::{Generation, Mono};
 
 use super::*;
@@ -15,7 +13,7 @@ use crate::guard::channel::Wake;
 use crate::guard::setup::Options;
 use crate::message::EmptyCause;
 use crate::take_over::Retire;
-use crate::{PrimaryEpoch, ReleaseNote, ReleaseRoute, Secret};
+use crate::{LeaseBoard, PrimaryEpoch, ReleaseNote, ReleaseRoute, Secret};
 
 const EPOCH: Epoch = Epoch(4);
 const WATCHDOG: &str = "/nowhere/watchdog";
@@ -51,23 +49,14 @@ fn adopt_request() -> Adopt {
         data_dir: "/data".into(),
         epoch: EPOCH,
         watchdog: Some(WATCHDOG.into()),
+        library: pgha_board::VERSION,
     }
 }
 
-/// A connection on which a caller has sent a board, and the caller's end of it.
+/// A caller's connection, and the caller's end of it.
 fn caller() -> (Channel, UnixStream) {
     let (ours, theirs) = UnixStream::pair().expect("made");
-    let board = LeaseBoard::create().expect("made");
-    let fds = [board.fd().as_raw_fd()];
-    let passed = [ControlMessage::ScmRights(&fds)];
-    let frame = frame::encode(&"with a board").expect("fits");
-    let (fd, parts) = (theirs.as_raw_fd(), [IoSlice::new(&frame)]);
-    sendmsg::<()>(fd, &parts, &passed, MsgFlags::empty(), None).expect("sent");
-    let mut channel = Channel::new(ours).expect("made");
-    channel.fill();
-    let message = channel.next::<String>();
-    assert_eq!(message.as_deref(), Some("with a board"));
-    (channel, theirs)
+    (Channel::new(ours).expect("made"), theirs)
 }
 
 fn receive(theirs: &mut UnixStream) -> Event {
@@ -203,22 +192,13 @@ fn note() -> ReleaseNote {
 }
 
 #[test]
-fn adoption_requires_a_board() {
-    let mut guard = orphaned_guard();
-    let (ours, mut theirs) = UnixStream::pair().expect("made");
-    let channel = Channel::new(ours).expect("made");
-    assert!(guard.handle_adoption(channel, &adopt_request()).is_some());
-    let event = receive(&mut theirs);
-    assert!(
-        matches!(
-            &event,
-            Event::Refused {
-                why: Refusal::NoBoard(_),
-                ..
-            }
-        ),
-        "{event:?}"
-    );
+fn sidecar_with_another_library_is_refused() {
+    let request = Adopt {
+        library: 0,
+        ..adopt_request()
+    };
+    let refused = orphaned_guard().check_adoption(&request);
+    assert_eq!(refused, Err(Refusal::OtherLibrary));
 }
 
 #[test]

@@ -46,6 +46,7 @@ impl Agent {
                 // If this PostgreSQL is not wanted any more, the next decision stops it.
                 self.local.confirm_start();
                 self.has_run_postgres = true;
+                self.test_library(pid);
                 self.resend_route();
                 if self.in_flight.forced_shutdown {
                     self.force_shutdown();
@@ -131,7 +132,6 @@ impl Agent {
             fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
             "all PostgreSQL processes have exited"
         );
-        self.context.gate.record_server_exit(report.epoch);
         self.local.record_failure(report.seen_at);
         self.check_failed_start();
         if report.secret.is_some() {

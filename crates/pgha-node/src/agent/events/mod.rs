@@ -4,11 +4,12 @@ mod guard;
 mod probe;
 mod tree;
 
+use pgha_data::tablespaces;
 use pgha_guard::clock;
 
 use crate::agent::execute::ReplicationTask;
 use crate::agent::{Agent, Event};
-use crate::postgres::Inspection;
+use crate::postgres::{Inspection, LIBRARY_UNUSABLE};
 
 impl Agent {
     pub(in crate::agent) fn handle_event(&mut self, event: Event) {
@@ -59,13 +60,17 @@ impl Agent {
             }
             Event::StartFailed(_, error) => {
                 tracing::error!(error, "could not start PostgreSQL");
-                if error.starts_with(pgha_data::tablespaces::MISSING) {
-                    // A re-clone would fill the disk below the empty mount point.
+                // A re-clone would not help, or would fill the disk below the empty mount point.
+                if [LIBRARY_UNUSABLE, tablespaces::MISSING]
+                    .iter()
+                    .any(|why| error.starts_with(why))
+                {
                     self.local.record_start_blocked(error.clone());
                 }
                 self.count_start_failure(error);
                 self.handle_tree_empty();
             }
+            Event::LibraryTested(pid, outcome) => self.handle_library_test(pid, outcome),
             Event::StartDiagnosed(failures, diagnosis) => {
                 self.handle_start_diagnosis(failures, diagnosis);
             }

@@ -118,6 +118,10 @@ impl Agent {
         self.in_flight.assuming = None;
         self.in_flight.stuck = false;
         self.prober = None;
+        self.in_flight.library_test = None;
+        if let Some(server) = &self.context.node.server {
+            server.run.lock().postmaster = None;
+        }
         // Parameters that wait for a restart take effect at the next start.
         self.restart_pending.clear();
         self.binaries = Binaries::default();

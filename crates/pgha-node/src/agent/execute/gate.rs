@@ -13,14 +13,12 @@ use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_proxy::Gate;
 
 use crate::agent::{Agent, Event};
-use crate::postgres::{CLIENTS_FIRST_DELAY, Worker};
+use crate::postgres::CLIENTS_FIRST_DELAY;
 
 const ROLE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between role checks, and so the longest that a starting replica waits if a role was
 /// altered.
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for sessions to drain before stopping PostgreSQL.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a stop waits for logins in progress, as no other server can continue their handshakes.
 /// Only a client stalled mid-handshake takes longer.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,7 +59,6 @@ impl Agent {
                     .open_epoch
                     .store(epoch.0, Ordering::Release);
                 self.local.epochs.gate_open = Some(epoch);
-                self.in_flight.unconfirmed = self.unconfirmed();
                 self.local.epochs.gate_opened_at = Some(clock::now());
                 // The downtime ends with the first answer after the opening.
                 self.probe_now();
@@ -176,7 +173,7 @@ impl Agent {
         });
     }
 
-    /// Sends the stop command once all sessions and logins have finished or timed out.
+    /// Sends the stop command once all logins have finished or timed out.
     pub(super) fn stop_when_drained(
         &mut self,
         epoch: Epoch,
@@ -194,8 +191,7 @@ impl Agent {
         let events = self.events();
         self.local.run.is_stop_delayed = true;
         tokio::spawn(async move {
-            wait_for_drain(&gate, epoch).await;
-            let logins = wait_for_logins(&gate, epoch, worker.as_ref());
+            let logins = wait_for_logins(&gate, epoch);
             if tokio::time::timeout(LOGIN_TIMEOUT, logins).await.is_err() {
                 tracing::warn!(
                     "timed out waiting for client logins to finish: stopping PostgreSQL anyway"
@@ -218,30 +214,9 @@ impl Agent {
     }
 }
 
-async fn wait_for_drain(gate: &Gate, epoch: Epoch) {
-    let until = clock::now() + DRAIN_TIMEOUT;
-    while gate.sessions(epoch) > 0 && clock::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Waits until no login is in progress. New sessions are already being held.
-async fn wait_for_logins(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
-    let Some(worker) = worker else { return };
-    loop {
-        let pending = gate.logins(epoch);
-        if pending.is_empty() {
-            return;
-        }
-        // The proxy cannot see when an encrypted login completes, so ask PostgreSQL.
-        match worker.exclusive().await.logged_in().await {
-            Ok(known) if pending.iter().all(|from| known.contains(from)) => return,
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(%error, "could not check for client logins in progress");
-                return;
-            }
-        }
+async fn wait_for_logins(gate: &Gate, epoch: Epoch) {
+    while gate.logins(epoch) > 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -53,6 +53,12 @@ impl Agent {
     fn set_guard(&mut self, guard: GuardHandle) {
         let lease = self.state.borrow().state.settings.lease().lease();
         guard.board().set_lease(lease);
+        guard
+            .board()
+            .gate()
+            .set_reserve(self.context.node.config.reserve);
+        self.context.gate.attach(guard.board());
+        self.context.admission.attach(guard.board());
         *self.context.holder.board.lock() = Some(guard.board().clone());
         self.set_deadline(&guard);
         self.guard = Some(Arc::new(guard));
@@ -70,13 +76,14 @@ impl Agent {
             pid = adopted.standby.pid, epoch = %adopted.standby.epoch, guard = adopted.standby.version,
             "reattached to the PostgreSQL standby left running by the previous sidecar"
         );
-        let since = adopted.standby.since;
+        let (pid, since) = (adopted.standby.pid, adopted.standby.since);
         let guard = GuardHandle::from_adopted(adopted, &options, self.on_guard_event())?;
         self.set_guard(guard);
         self.local.adopt_standby(since);
         self.local.set_data(data);
         self.has_run_postgres = true;
         self.watch_postgres();
+        self.test_library(pid);
         Ok(())
     }
 

@@ -39,9 +39,7 @@ impl Agent {
             }
             Action::DropLease => self.lease.drop_lease(),
             Action::OpenGate(epoch) => self.open_gate(*epoch),
-            Action::DrainGate(epoch) => {
-                self.context.gate.drain_idle(*epoch);
-            }
+            Action::DrainGate(epoch) => self.context.gate.drain(*epoch),
             Action::DisconnectIdle => self.disconnect_idle(),
             Action::CloseGate => self.close_gate(),
             Action::StartStandby { pinned } => self.start_standby(*pinned, None),

@@ -11,7 +11,9 @@ use pgha_core::{Epoch, Mono, TimelineId};
 use pgha_data::config::{ManagedSettings, NO_STANDBY};
 use pgha_data::files::blocking_io;
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
+use pgha_proxy::Postmaster;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::send_command;
 use crate::agent::{Agent, Event};
@@ -152,6 +154,41 @@ impl Agent {
             is_first_primary,
             move |report| drop(events.send(Event::Probe(report))),
         ));
+    }
+
+    /// Starts the test login, before which the ports hand no client to this postmaster.
+    pub(in crate::agent) fn test_library(&mut self, pid: u32) {
+        let Some(server) = self.context.node.server.clone() else {
+            return;
+        };
+        let events = self.events();
+        let test = tokio::spawn(async move {
+            let _ = events.send(Event::LibraryTested(pid, server.test_library().await));
+        });
+        self.in_flight.library_test = Some((pid, AbortOnDropHandle::new(test)));
+    }
+
+    pub(in crate::agent) fn handle_library_test(
+        &mut self,
+        pid: u32,
+        outcome: Result<Postmaster, String>,
+    ) {
+        if self
+            .in_flight
+            .library_test
+            .take_if(|(of, _)| *of == pid)
+            .is_none()
+        {
+            return;
+        }
+        match (outcome, &self.context.node.server) {
+            (Ok(postmaster), Some(server)) => server.run.lock().postmaster = Some(postmaster),
+            (Ok(_), None) => {}
+            (Err(why), _) => {
+                tracing::error!("{why}");
+                self.stop(StopMode::Immediate);
+            }
+        }
     }
 
     pub(super) fn assume(&mut self, epoch: Epoch) {

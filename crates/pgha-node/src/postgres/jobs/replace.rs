@@ -98,8 +98,7 @@ pub(super) async fn clone(
     }
     remove_durably(&server.layout.data_dir.join(COPIED_FILE))?;
     if context.state.source.is_some() {
-        let by_address = context.state.settings.client_addresses;
-        blocking_io(|| keep_rules_of_plain_source(&server.layout.data_dir, by_address))?;
+        blocking_io(|| keep_rules_of_plain_source(&server.layout.data_dir))?;
     }
     blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.

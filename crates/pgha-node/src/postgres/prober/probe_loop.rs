@@ -151,7 +151,6 @@ impl ProbeLoop {
     }
 
     async fn watch(&mut self, mut session: Session) {
-        self.server.cache.rules.notify_postgres_ready();
         self.watch_recovery();
         // Do this before the first probe result, without which no client is admitted (P13).
         if std::mem::take(&mut self.needs_collation_check) {

@@ -100,7 +100,11 @@ impl Node {
             user_lines: user_lines.iter().map(|line| (*line).to_owned()).collect(),
             ..HbaOptions::default()
         };
-        write_authentication(&self.layout, &options, &[]).unwrap();
+        write_authentication(&self.layout, &options).unwrap();
+        // Without pgha's library, PostgreSQL has one file for all connections.
+        let ([direct, _], ports) = (self.layout.direct_hba_files(), self.layout.hba_file());
+        let rules = [&direct, &ports].map(|file| std::fs::read(file).unwrap());
+        std::fs::write(ports, rules.concat()).unwrap();
     }
 
     /// Makes a cluster, ready to start as a primary.

@@ -1,21 +1,20 @@
-//! Races between the closing of the gate and PostgreSQL's final messages.
+//! Races between the end of an epoch and PostgreSQL's final messages.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
 
-use pgha_core::gate::GateSetting;
-use pgha_core::{Epoch, MemberName, Mono};
+use pgha_core::{Epoch, MemberName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::super::Relay;
 use super::super::flow::{Flow, FlowStatus};
-use crate::gate::{Gate, Permit};
+use crate::gate::Permit;
 use crate::limits::Limits;
-use crate::relay::{Upstream, Visibility};
+use crate::relay::Visibility;
 use crate::routes::{Route, Routes};
 use crate::runtime::ProxyRuntime;
 use crate::shared::{Shared, Wiring};
@@ -40,17 +39,10 @@ async fn received_by_client(permit: Permit, end: impl FnOnce()) -> std::io::Resu
     let (server_side, mut server) = connection().await;
     let stats = Arc::new(Stats::new(1));
     let runtime = ProxyRuntime::start(&stats, 1).unwrap();
-    let upstream = Upstream {
-        server: server_side,
-        answer: Vec::new(),
-        permit,
-        login: None,
-        load: None,
-        client_entry: None,
-    };
     let relay = Relay::new(
-        client_side,
-        upstream,
+        (client_side, server_side),
+        Vec::new(),
+        permit,
         Visibility::Hidden,
         &runtime.workers()[0],
     );
@@ -62,40 +54,8 @@ async fn received_by_client(permit: Permit, end: impl FnOnce()) -> std::io::Resu
     client.read_to_end(&mut received).await.map(|_| received)
 }
 
-fn open_gate() -> Gate {
-    let gate = Gate::new();
-    let setting = GateSetting {
-        epoch: EPOCH,
-        hold_at: Mono::NEVER,
-        close_at: Mono::NEVER,
-    };
-    gate.set(setting).unwrap();
-    gate
-}
-
 #[tokio::test]
-async fn delivered_if_the_server_exited_before_the_epoch_ended() {
-    let gate = open_gate();
-    let received = received_by_client(gate.enter().unwrap(), || {
-        assert!(gate.record_server_exit(EPOCH));
-        gate.close();
-    });
-    assert_eq!(received.await.unwrap(), FINAL_MESSAGE);
-}
-
-/// The final messages may acknowledge a commit that no other member has (P1).
-#[tokio::test]
-async fn withheld_if_the_epoch_ended_first() {
-    let gate = open_gate();
-    let received = received_by_client(gate.enter().unwrap(), || {
-        gate.close();
-        assert!(!gate.record_server_exit(EPOCH));
-    });
-    assert!(received.await.is_err(), "a reset");
-}
-
-#[tokio::test]
-async fn delivered_if_another_sidecar_has_the_gate() {
+async fn delivered_if_the_epoch_ends_first() {
     let routes = |epoch, read_write| Routes {
         epoch,
         session_epoch: epoch,
@@ -118,7 +78,6 @@ async fn delivered_if_another_sidecar_has_the_gate() {
         wiring,
         Limits::default(),
         Arc::new(Stats::new(1)),
-        None,
         Arc::default(),
     );
     shared.follow_routes(&routes(EPOCH, remote));
@@ -139,7 +98,7 @@ async fn kept_if_already_read() {
     for (may_pass, expected) in [(false, FlowStatus::GateShut), (true, FlowStatus::Finished)] {
         let step = poll_fn(|cx| {
             let sockets = (&mut server_side, &mut client_side);
-            match flow.pump(cx, sockets, &|| may_pass, &mut scratch, |_| None) {
+            match flow.pump(cx, sockets, &|| may_pass, &mut scratch, |_| {}) {
                 FlowStatus::Waiting => Poll::Pending,
                 step => Poll::Ready(step),
             }

@@ -4,6 +4,7 @@
 #![allow(unused_imports, reason = "each test program uses its part")]
 
 mod client;
+mod postmaster;
 mod server;
 
 use std::future::Future;
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 use pgha_core::gate::GateSetting;
 use pgha_core::{ClusterId, Epoch, MemberName, Mono};
+use pgha_guard::LeaseBoard;
 use pgha_proxy::{
-    Clock, ClusterTag, Gate, GateRefused, Limits, PoolerFence, Ports, ReadOnlyAdmission, Route,
-    Routes, RunError, Stats, Wiring,
+    Clock, ClusterTag, Gate, GateRefused, Limits, OriginKey, PoolerFence, Ports, Postmaster,
+    ReadOnlyAdmission, Route, Routes, RunError, Stats, Wiring,
 };
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -83,6 +85,10 @@ pub(crate) fn tag() -> ClusterTag {
     ClusterTag::of(&ClusterId::from(CLUSTER))
 }
 
+pub(crate) fn key() -> OriginKey {
+    OriginKey::of(&pgha_core::Secret::new("of the members".to_owned()))
+}
+
 pub(crate) fn open(epoch: u64) -> GateSetting {
     GateSetting {
         epoch: Epoch(epoch),
@@ -97,6 +103,7 @@ pub(crate) struct Rig {
     pub(crate) read_only: SocketAddr,
     pub(crate) gate: Arc<Gate>,
     pub(crate) admission: Arc<ReadOnlyAdmission>,
+    pub(crate) board: LeaseBoard,
     pub(crate) clock: Arc<TestClock>,
     pub(crate) pooler_fence: Arc<PoolerFence>,
     pub(crate) stats: Arc<Stats>,
@@ -147,7 +154,13 @@ impl Rig {
         let clock = Arc::new(TestClock(AtomicU64::new(1000)));
         let gate = Arc::new(Gate::with_clock(clock.clone()));
         let admission = Arc::new(ReadOnlyAdmission::new());
-        let (routes, receiver) = watch::channel(Arc::new(Routes::hold("nobody is primary yet")));
+        let board = LeaseBoard::create().unwrap();
+        board.set_server(pgha_board::gate::Server::Primary { epoch: 1 });
+        gate.attach(&board);
+        admission.attach(&board);
+        let mut routes = Routes::hold("nobody is primary yet");
+        routes.origins.key = Some(key());
+        let (routes, receiver) = watch::channel(Arc::new(routes));
         let shutdown = CancellationToken::new();
         let wiring = Wiring {
             gate: gate.clone(),
@@ -163,6 +176,7 @@ impl Rig {
             running: tokio::spawn(ports.run(wiring, shutdown.clone())),
             gate,
             admission,
+            board,
             clock,
             shutdown,
             routes,
@@ -175,9 +189,18 @@ impl Rig {
             .send_modify(|routes| change(Arc::make_mut(routes)));
     }
 
+    /// A postmaster whose backends pass their clients on to the mock server at `address`.
+    pub(crate) fn postmaster(&self, address: SocketAddr) -> Postmaster {
+        postmaster::start(address, self.board.clone(), Arc::clone(&self.clock))
+    }
+
     /// Makes this member the primary of `epoch` and opens its gate.
-    pub(crate) fn serve(&self, epoch: u64, postgres: SocketAddr) {
+    pub(crate) fn serve(&self, epoch: u64, server: SocketAddr) {
         self.gate.set(open(epoch)).unwrap();
+        self.route_locally(epoch, self.postmaster(server));
+    }
+
+    pub(crate) fn route_locally(&self, epoch: u64, postgres: Postmaster) {
         self.route(|routes| {
             routes.epoch = Epoch(epoch);
             routes.session_epoch = routes.epoch;
@@ -195,6 +218,17 @@ impl Rig {
                 address: address.to_string(),
                 epoch: Epoch(epoch),
                 silent: false,
+            };
+        });
+    }
+
+    /// Relays to `address` as a standalone proxy does.
+    pub(crate) fn relay_to(&self, address: SocketAddr) {
+        self.route(|routes| {
+            (routes.epoch, routes.session_epoch) = (Epoch(1), Epoch(1));
+            routes.read_write = Route::Members {
+                ports: vec![address],
+                epoch: Epoch(1),
             };
         });
     }

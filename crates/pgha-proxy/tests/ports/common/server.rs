@@ -42,7 +42,6 @@ struct Recorded {
     packets: Mutex<Vec<Vec<u8>>>,
     queries: Mutex<Vec<String>>,
     connections: AtomicUsize,
-    peers: Mutex<Vec<SocketAddr>>,
 }
 
 pub(crate) struct Server {
@@ -74,8 +73,7 @@ impl Server {
         );
         let task = tokio::spawn(async move {
             let (recorded, behavior, answer) = serving;
-            while let Ok((stream, peer)) = listener.accept().await {
-                recorded.peers.lock().push(peer);
+            while let Ok((stream, _)) = listener.accept().await {
                 recorded.connections.fetch_add(1, Ordering::SeqCst);
                 let behavior = *behavior.lock();
                 if let Behavior::ForksSlowly(delay) = behavior {
@@ -105,11 +103,6 @@ impl Server {
     /// All first packets, without their lengths.
     pub(crate) fn packets(&self) -> Vec<Vec<u8>> {
         self.recorded.packets.lock().clone()
-    }
-
-    /// Where the connections came from.
-    pub(crate) fn peers(&self) -> Vec<SocketAddr> {
-        self.recorded.peers.lock().clone()
     }
 
     pub(crate) fn queries(&self) -> Vec<String> {

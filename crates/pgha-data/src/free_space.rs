@@ -1,4 +1,4 @@
-//! Free space as the reserve library counts it. XFS preallocates space beyond the end of growing
+//! Free space as the library in PostgreSQL counts it. XFS preallocates space beyond the end of growing
 //! files, reports it as used, and releases it when a write would fail, so that space counts as
 //! free.
 
@@ -11,14 +11,10 @@ use std::time::{Duration, Instant};
 use nix::sys::statfs::{FsType, statfs};
 use nix::sys::statvfs::statvfs;
 use parking_lot::{Mutex, MutexGuard};
+use pgha_board::reserve::{PREALLOCATION_MIN, SCAN_ATTEMPTS, SCAN_DEPTH};
 
 /// `nix` lacks this constant for musl.
 const XFS: FsType = FsType(0x5846_5342);
-/// These three constants must match `space.c`. Anything smaller beyond the end of a file is just
-/// rounding to whole blocks.
-const PREALLOCATION_MIN: u64 = 64 << 10;
-const SCAN_DEPTH: u32 = 3;
-const SCAN_ATTEMPTS: u32 = 3;
 /// Scans take up to 10% of the time below this much free space, and 0.1% above it.
 const LOW_BYTES: u64 = 1 << 30;
 
@@ -71,7 +67,6 @@ pub fn measure(directory: &Path, data_dir: &Path) -> Option<u64> {
         return Some(now + scan.preallocated);
     }
     let (at, mut preallocated) = (Instant::now(), 0);
-    // Space that XFS moves during the scan is counted twice or not at all.
     for _ in 0..SCAN_ATTEMPTS {
         let links = fs::read_dir(data_dir.join("pg_tblspc")).into_iter();
         let roots = links.flatten().flatten().map(|link| link.path());
