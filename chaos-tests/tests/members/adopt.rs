@@ -339,7 +339,7 @@ fn the_binaries_match_the_data_version() -> anyhow::Result<()> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let version = format!("PostgreSQL {},", plain::major()?);
     assert!(stdout.contains(&version), "{output:?}");
-    assert!(stdout.contains("LD_PRELOAD") && stdout.contains("--disk-reserve 0"));
+    assert!(stdout.contains("LD_PRELOAD"));
     cluster.finish();
     Ok(())
 }

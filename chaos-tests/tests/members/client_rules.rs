@@ -109,7 +109,7 @@ fn draw_rule(random: &mut StdRng) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hba_rules_match_a_plain_server() -> anyhow::Result<()> {
-    let options = ClusterOptions::new(3).initial("proxy.client_addresses", "true");
+    let options = ClusterOptions::new(3);
     let mut cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
     let directory = cluster.scratch.path().join("plain");
@@ -209,7 +209,6 @@ const BALANCER: &str = "127.9.0.1";
 async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
     let mut ports = Ports::reserve()?;
     let options = ClusterOptions::new(2)
-        .initial("proxy.client_addresses", "true")
         .initial("postgres.hba.1", "host all ann 127.1.0.0/16 reject")
         .flag("--proxy-trusted-proxies", BALANCER);
     let mut cluster = Cluster::prepare(options)?;
@@ -261,16 +260,11 @@ async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> 
         Ok(())
     })
     .await?;
-    let server = cluster.member(&primary)?;
-    let expected = format!("is proxied for client host={} port=", welcome.from);
-    set(&cluster, &["postgres.parameters.log_connections=on"]).await?;
-    // The sidecar notices the change after some seconds.
-    wait::until("the client in the log", TIMEOUT, || async {
-        welcome.connect(at(trusted)).await?;
-        ensure!(server.postgres_log_text().contains(&expected));
-        Ok(())
-    })
-    .await?;
+    let seen: String = session
+        .query_one("SELECT host(inet_client_addr())", &[])
+        .await?
+        .get(0);
+    ensure!(seen == welcome.from.to_string(), "{seen}");
     cluster.finish();
     Ok(())
 }

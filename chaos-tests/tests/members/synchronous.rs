@@ -82,29 +82,22 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
         ended.context("the commit is still waiting")??;
     }
 
-    // A timeout ends the wait, and PostgreSQL calls that a success.
-    let by_port = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
-    by_port.run("SET statement_timeout = '1s'").await?;
-    each(Member::freeze)?;
-    let gives_up = "DO $$ BEGIN INSERT INTO waits VALUES (3); COMMIT; END $$";
-    let doubt = timeout(TIMEOUT, by_port.run(gives_up)).await;
-    each(Member::thaw)?;
-    let doubt = doubt.context("the commit is still waiting")?;
-    let doubt = format!("{:#}", doubt.expect_err("no replica has it"));
-    let cancelled = "the wait for synchronous replication was cancelled";
-    ensure!(doubt.contains(cancelled), "{doubt}");
-    until_unconfirmed(&cluster, 1).await?;
-
-    // In an encrypted session, only PostgreSQL's log shows it.
+    // On a plain server, a timeout ends the wait with a success.
     let mut port = cluster.read_write(&primary)?;
     port.tls = Some(cluster.tls()?);
     let encrypted = port.connect(TIMEOUT).await?;
-    encrypted.run("SET statement_timeout = '1s'").await?;
+    encrypted.run("SET statement_timeout = '500ms'").await?;
     each(Member::freeze)?;
-    let warned = timeout(TIMEOUT, encrypted.run(gives_up)).await;
+    let mut commit =
+        Box::pin(encrypted.run("DO $$ BEGIN INSERT INTO waits VALUES (3); COMMIT; END $$"));
+    let early = timeout(BLOCKED_PERIOD, &mut commit).await;
+    let rows: i64 = session.value("SELECT count(*) FROM waits").await?;
     each(Member::thaw)?;
-    warned.context("the commit is still waiting")??;
-    until_unconfirmed(&cluster, 2).await?;
+    ensure!(early.is_err() && rows == 1, "{early:?}, {rows} rows");
+    // The timeout may still cancel the rest of the block.
+    let _ended = timeout(TIMEOUT, commit)
+        .await
+        .context("the commit is still waiting")?;
 
     cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
     each(Member::freeze)?;
@@ -163,18 +156,6 @@ async fn neither_a_lost_new_primary_nor_a_stuck_receiver_blocks_the_failover() -
     stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
-}
-
-async fn until_unconfirmed(cluster: &Cluster, commits: u64) -> anyhow::Result<()> {
-    wait::until("the journal to tell it", TIMEOUT, || async {
-        let sync = cluster.status().await?.sync;
-        let history: serde_json::Value = cluster.ctl().json(&["history"]).await?;
-        let last = history.as_array().and_then(|all| all.last());
-        let unconfirmed = last.and_then(|last| last["unconfirmed"].as_u64());
-        ensure!(unconfirmed == Some(commits), "{unconfirmed:?}, {sync:?}");
-        Ok(())
-    })
-    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

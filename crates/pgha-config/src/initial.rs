@@ -30,6 +30,10 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
         let value = pair::canonical(key, value);
         let set = settings.set(key, &value);
         set.map_err(|error| refused(error.accepted))?;
+        if key == "proxy.client_addresses" && !settings.client_addresses {
+            let why = "cannot be turned off; to match every client, use `all` as a rule's address";
+            return Err(refused(why.to_owned()));
+        }
         // PostgreSQL's parameter names are case-insensitive.
         let shown = format!("{key}={value}");
         if given.insert(key.to_ascii_lowercase(), shown).is_some() {

@@ -193,8 +193,10 @@ keys! {
         "Listen address of the read-write port, which always routes applications to the primary";
     "proxy.read_only", Given::Flag("proxy-ro"), Text, "IP:PORT", "port of `proxy.read_write` + 2000",
         "Listen address of the read-only port, which balances reads across the replicas; sessions from one client address go to the same replica";
+    "proxy.primary", Given::Flag("proxy-primary"), Text, "IP:PORT", "port 8432 if `proxy.read_write` has port 5432, else none",
+        "Listen address of the primary port, which refuses connections while another member is primary, so that a driver tries its next host; or `none`";
     "proxy.trusted_proxies", Given::Flag("proxy-trusted-proxies"), Hosts, "IP[/PREFIX],...", "none",
-        "Load balancers in front of the read-write and read-only ports. Their connections must begin with a PROXY protocol header";
+        "Load balancers in front of the ports for applications. Their connections must begin with a PROXY protocol header";
     "pooler.listen", Given::Flag("pooler-listen"), Text, "IP:PORT", "none: no pooler",
         "Listen address for PgBouncer in front of the read-write port, usually port 6432; for applications with many short sessions";
     "pooler.read_only", Given::Flag("pooler-ro"), Text, "IP:PORT", "none",
@@ -238,7 +240,7 @@ keys! {
     "postgres.advertise", Given::Flag("pg-advertise"), Text, "HOST:PORT", "host of `advertise`, port of `postgres.listen`",
         "Address that other members use to reach PostgreSQL on this member";
     "postgres.direct", Given::Flag("pg-direct"), Switch, "BOOL", "false",
-        "Allow other hosts to connect directly to PostgreSQL, bypassing the gate";
+        "Allow other hosts to connect directly to PostgreSQL's own port";
     "postgres.data_dir", Given::Flag("pg-data-dir"), Text, "DIR", "`data_dir`/postgres",
         "PostgreSQL data directory";
     "postgres.socket_dir", Given::Flag("pg-socket-dir"), Text, "DIR", "`data_dir`/run",

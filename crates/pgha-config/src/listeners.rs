@@ -24,8 +24,18 @@ pub struct Listeners {
     pub proxy_read_write: SocketAddr,
     /// The port that spreads reads.
     pub proxy_read_only: SocketAddr,
-    /// Load balancers trusted to send client addresses to the two proxy ports.
+    /// The port that is closed while another member is primary.
+    pub proxy_primary: Option<PrimaryPort>,
+    /// Load balancers trusted to send client addresses to the proxy ports.
     pub trusted_proxies: Vec<IpNet>,
+}
+
+/// Where the primary port listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrimaryPort {
+    pub address: SocketAddr,
+    /// Applications do not need this port, so the default gives way to any other use of it.
+    pub is_default: bool,
 }
 
 impl Listeners {
@@ -76,6 +86,7 @@ pub(crate) fn parse(
         http,
         proxy_read_write,
         proxy_read_only,
+        proxy_primary: None,
         trusted_proxies: parse_trusted(resolver)?,
     })
 }
@@ -126,6 +137,37 @@ fn parse_read_only(
     })?;
     resolver.record(KEY, address);
     Ok(address)
+}
+
+/// Parses `proxy.primary`, given all other listen addresses.
+pub(crate) fn parse_primary(
+    resolver: &mut Resolver,
+    read_write: SocketAddr,
+    mut others: impl Iterator<Item = (&'static str, SocketAddr)>,
+) -> Result<Option<PrimaryPort>, ConfigError> {
+    const KEY: &str = "proxy.primary";
+    let given = resolver.given(KEY, |text| {
+        (text != "none").then(|| parse_listen(text)).transpose()
+    })?;
+    let default = (read_write.port() == 5432).then(|| SocketAddr::new(read_write.ip(), 8432));
+    let (mut address, is_default) = (given.unwrap_or(default), given.is_none());
+    if let Some((key, taken)) =
+        others.find(|(_, taken)| address.is_some_and(|it| collide(it, *taken)))
+    {
+        if !is_default {
+            let what = format!("conflicts with {key} = {taken}; use different ports");
+            return Err(resolver.refusal(KEY, what));
+        }
+        address = None;
+    }
+    resolver.record(
+        KEY,
+        address.map_or_else(|| "none".to_owned(), |it| it.to_string()),
+    );
+    Ok(address.map(|address| PrimaryPort {
+        address,
+        is_default,
+    }))
 }
 
 /// The addresses for other members: each port's own host if it has one, else the host of

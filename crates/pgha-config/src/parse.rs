@@ -41,7 +41,7 @@ pub(crate) fn parse(
     let join = parse_join(resolver)?;
     let (discover, expect) = parse_discover(resolver)?;
     let seed = discover.as_ref().or_else(|| join.first());
-    let listeners = listeners::parse(resolver, peers.address(&name))?;
+    let mut listeners = listeners::parse(resolver, peers.address(&name))?;
     let witness = resolver.required("witness", parse_bool)?;
     if !witness {
         postgres::check_guard_socket(&data_dir)?;
@@ -57,6 +57,16 @@ pub(crate) fn parse(
     let backup = backup::parse(resolver, &cluster, &data_dir, &postgres.parameters.get())?;
     listeners::refuse_collisions(&listeners, postgres.listen)?;
     let pooler = pooler::parse(resolver, &listeners, postgres.listen, witness)?;
+    let pooled = pooler.iter().flat_map(|it| {
+        [
+            ("pooler.listen", it.read_write),
+            ("pooler.read_only", it.read_only),
+        ]
+    });
+    let pooled = pooled.filter_map(|(key, address)| Some((key, address?)));
+    let others = listeners.ports(postgres.listen).into_iter().chain(pooled);
+    let primary = listeners::parse_primary(resolver, listeners.proxy_read_write, others)?;
+    listeners.proxy_primary = primary.filter(|_| !witness);
     let advertised = listeners::parse_advertised(
         resolver,
         &name,

@@ -23,7 +23,7 @@ use crate::{RAFT_DIR, RUN_DIR, address, overlaps, secret};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresConfig {
     pub listen: SocketAddr,
-    /// Whether logins from other hosts may bypass the gate.
+    /// Whether logins from other hosts may use PostgreSQL's own port.
     pub direct: bool,
     /// Its data directory, absolute.
     pub data_dir: PathBuf,
@@ -279,10 +279,6 @@ pub(crate) fn check_hba(config: &PostgresConfig, is_new: bool) -> Result<(), Con
 
 /// Validates the HBA and ident lines in a new cluster's initial settings.
 pub(crate) fn check_initial(initial: &Settings) -> Result<(), ConfigError> {
-    if !initial.client_addresses {
-        let why = "proxy.client_addresses cannot be turned off; to match every client, use `all` as the address of a rule";
-        return Err(ConfigError::refused("initial", why.to_owned()));
-    }
     let hba = initial.lines_of(HBA_PREFIX);
     let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line)));
     let ident = initial.lines_of(IDENT_PREFIX);

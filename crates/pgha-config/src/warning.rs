@@ -54,11 +54,6 @@ pub enum Warning {
         key: &'static str,
         address: HostPort,
     },
-    #[error(
-        "postgres.direct allows connections that bypass the gate: a frozen primary may \
-         acknowledge writes on them after another member has been promoted"
-    )]
-    Direct,
     /// Settings for a new cluster that this version refuses.
     #[error(
         "{0}; the cluster already exists and has its own settings: remove this setting from `initial`"
@@ -137,9 +132,6 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
         }
         2 => warnings.push(Warning::TwoVoters),
         _ => {}
-    }
-    if config.postgres.direct {
-        warnings.push(Warning::Direct);
     }
     warnings.extend(config.initial_error.clone().map(Warning::RefusedInitial));
     if config.postgres.parameters.get().has_unused_archiver() {

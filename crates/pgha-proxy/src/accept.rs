@@ -1,16 +1,20 @@
 //! The accept loop of one port.
 
+use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::handshake;
 use crate::preamble::PortKind;
+use crate::routes::{Route, Routes};
 use crate::runtime::{Worker, WorkerSlot};
 use crate::shared::{ConnectionSlot, Shared};
+use crate::socket::BACKLOG;
 use crate::stats::count;
 
 /// Pause after a failure for lack of descriptors or memory: a retry at once would only burn a core.
@@ -28,13 +32,57 @@ pub(crate) async fn accept_loop(
     shared: Arc<Shared>,
     workers: Vec<Arc<Worker>>,
 ) -> io::Result<()> {
-    let listener = TcpListener::from_std(listener)?;
+    match accept(&TcpListener::from_std(listener)?, port, &shared, &workers).await {}
+}
+
+/// Serves the primary port. It really does not listen while another member is primary, because libpq
+/// tries its next host only after a refused connection. A client that was held is forwarded.
+pub(crate) async fn accept_unless_replica(
+    listener: std::net::TcpListener,
+    shared: Arc<Shared>,
+    workers: Vec<Arc<Worker>>,
+) -> io::Result<()> {
+    let is_replica = |routes: &Arc<Routes>| matches!(routes.read_write, Route::Remote { .. });
+    let (mut routes, port) = (shared.routes.clone(), PortKind::ReadWrite);
+    loop {
+        // The event loop would take a socket that has stopped listening for closed, and never reset
+        // that.
+        let registered = TcpListener::from_std(listener.try_clone()?)?;
+        tokio::select! {
+            never = accept(&registered, port, &shared, &workers) => match never {},
+            true = async { routes.wait_for(is_replica).await.is_ok() } => {}
+        }
+        drop(registered);
+        while let Ok((stream, peer)) = listener.accept() {
+            stream.set_nonblocking(true)?;
+            assign_to_worker(TcpStream::from_std(stream)?, peer, port, &shared, &workers);
+        }
+        // The address stays bound.
+        SockRef::from(&listener).shutdown(Shutdown::Read)?;
+        routes
+            .wait_for(|it| !is_replica(it))
+            .await
+            .map_err(io::Error::other)?;
+        // The driver finds the read-write ports at the end of its list instead.
+        let listening = SockRef::from(&listener).listen(BACKLOG);
+        listening.inspect_err(
+            |error| tracing::error!(%error, "could not listen on proxy.primary again"),
+        )?;
+    }
+}
+
+async fn accept(
+    listener: &TcpListener,
+    port: PortKind,
+    shared: &Arc<Shared>,
+    workers: &[Arc<Worker>],
+) -> Infallible {
     let mut logged_at = None;
     loop {
-        wait_for_capacity(&shared, port, &mut logged_at).await;
+        wait_for_capacity(shared, port, &mut logged_at).await;
         match listener.accept().await {
-            Ok((stream, peer)) => assign_to_worker(stream, peer, port, &shared, &workers),
-            Err(error) => pause_after(&error, port, &shared).await,
+            Ok((stream, peer)) => assign_to_worker(stream, peer, port, shared, workers),
+            Err(error) => pause_after(&error, port, shared).await,
         }
     }
 }

@@ -9,7 +9,7 @@ use pgha_core::clients::POOLED;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::accept::accept_loop;
+use crate::accept::{accept_loop, accept_unless_replica};
 use crate::limits::Limits;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::PortKind;
@@ -50,6 +50,7 @@ pub type Listen = (SocketAddr, &'static str);
 pub struct Ports {
     read_write: Option<TcpListener>,
     read_only: Option<TcpListener>,
+    primary: Option<TcpListener>,
     /// Extra listeners for local poolers, needed if the ports do not listen on all addresses.
     for_poolers: Vec<(PortKind, TcpListener)>,
     pooler_fence: Arc<PoolerFence>,
@@ -79,6 +80,7 @@ impl Ports {
         Ok(Self {
             read_write: bind(PortKind::ReadWrite, read_write)?,
             read_only: bind(PortKind::ReadOnly, read_only)?,
+            primary: None,
             for_poolers: Vec::new(),
             pooler_fence: Arc::default(),
             stats: Arc::new(Stats::new(limits.workers.max(1))),
@@ -114,6 +116,17 @@ impl Ports {
         Ok(())
     }
 
+    /// Adds a read-write port that refuses connections while another member is primary. Returns its
+    /// address.
+    pub fn bind_primary(&mut self, address: SocketAddr) -> Result<SocketAddr, BindError> {
+        let listener = bind(PortKind::ReadWrite, (address, "proxy.primary"))?;
+        Ok(self
+            .primary
+            .insert(listener)
+            .local_addr()
+            .unwrap_or(address))
+    }
+
     /// Controls which primaries the local poolers may reach.
     pub fn pooler_fence(&self) -> Arc<PoolerFence> {
         Arc::clone(&self.pooler_fence)
@@ -144,6 +157,12 @@ impl Ports {
         for (kind, listener) in self.for_poolers {
             accept(Some(listener), kind);
         }
+        let primary = self.primary.map(|listener| {
+            let (shared, workers) = (Arc::clone(&shared), runtime.workers().to_vec());
+            runtime.workers()[0]
+                .handle
+                .spawn(accept_unless_replica(listener, shared, workers))
+        });
         let mut read_write = accept(self.read_write, PortKind::ReadWrite);
         let mut read_only = accept(self.read_only, PortKind::ReadOnly);
         let failed = tokio::select! {
@@ -153,6 +172,7 @@ impl Ports {
         };
         read_write.abort();
         read_only.abort();
+        primary.inspect(tokio::task::JoinHandle::abort);
         stop(&shared, &runtime).await;
         match failed {
             None | Some(Ok(Ok(()))) => Ok(()),

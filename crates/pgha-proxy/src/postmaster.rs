@@ -7,6 +7,7 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use pgha_board::gate::Client;
 use pgha_board::offer::{ANSWERED, DECLINED, Offer};
@@ -107,7 +108,8 @@ impl Ticket {
         Some(request)
     }
 
-    /// Takes the client back. Returns false if the backend has already answered it.
+    /// Takes the client back. Returns false if the backend has already answered it. No further
+    /// report arrives either way.
     pub(crate) fn withdraw(&self) -> bool {
         let (socket, mut report) = (SockRef::from(&self.0), [0]);
         let _ = socket.shutdown(Shutdown::Read);
@@ -117,13 +119,7 @@ impl Ticket {
 
     /// Asks the kernel, as the event loop may not have seen the backend's exit yet.
     pub(crate) fn has_exited(&self) -> bool {
-        let mut reports = [0; 8];
-        loop {
-            match (&*SockRef::from(&self.0)).read(&mut reports) {
-                Ok(1..) => {}
-                Ok(0) => return true,
-                Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
-            }
-        }
+        let mut ticket = [PollFd::new(self.0.as_fd(), PollFlags::empty())];
+        poll(&mut ticket, PollTimeout::ZERO).is_ok_and(|hung_up| hung_up > 0)
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::preamble::PortKind;
 
 /// How many connections may wait to be accepted; the kernel caps it at `net.core.somaxconn`.
-const BACKLOG: i32 = 4096;
+pub(crate) const BACKLOG: i32 = 4096;
 /// A client that vanished without a sign is noticed after about two minutes.
 const CLIENT_IDLE: Duration = Duration::from_secs(60);
 const CLIENT_INTERVAL: Duration = Duration::from_secs(10);

@@ -70,6 +70,9 @@ pub struct Facts {
     /// Its running PostgreSQL was verified to have pgha's `LD_PRELOAD` library loaded and active.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_preloaded: bool,
+    /// The port of `proxy.primary`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary_port: Option<u16>,
     /// The version of its running PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres_version: Option<String>,

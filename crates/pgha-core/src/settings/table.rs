@@ -201,7 +201,7 @@ settings! {
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
         "proxy.client_addresses", Switch, Level::V0_3,
-        "Whether `pg_hba.conf` rules match the real address of clients on the proxy ports, as they would without pgha. False in clusters formed before 0.3; cannot be turned off again";
+        "Confirms that `pg_hba.conf` rules are written for the real addresses of clients. False in clusters formed before 0.3, whose ports then serve no clients if a rule names an address; cannot be turned off again";
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
         "sync.mode", Word(SyncMode::WORDS), Level::V0_1,

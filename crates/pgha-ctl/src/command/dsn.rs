@@ -65,7 +65,9 @@ pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) 
             true => member.proxy_ro.clone(),
             false => member.proxy_rw.clone(),
         });
-    let addresses: Vec<String> = ports.collect();
+    // The read-write ports follow, for a client that cannot reach the others or has missed the primary.
+    let direct = primary_ports(status).filter(|_| !args.read_only);
+    let addresses: Vec<String> = direct.chain(ports).collect();
     if addresses.is_empty() {
         let by = &status.answered_by;
         return Err(CtlError::Refused(format!(
@@ -77,6 +79,21 @@ pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) 
     Ok(Dsn {
         libpq: libpq(&addresses, args, target, read_your_writes),
         uri: uri(&addresses, args, target, read_your_writes),
+    })
+}
+
+/// The ports that refuse connections while another member is primary. A member that does not report
+/// is assumed to have the same port as the others.
+fn primary_ports(status: &Status) -> impl Iterator<Item = String> {
+    let usual = status.members.iter().find_map(|it| it.facts.primary_port);
+    let data_members = status.members.iter().filter(|it| it.kind != "witness");
+    data_members.filter_map(move |member| {
+        let port = member
+            .facts
+            .primary_port
+            .or_else(|| usual.filter(|_| member.version.is_none()))?;
+        let (host, _) = member.proxy_rw.as_ref()?.rsplit_once(':')?;
+        Some(format!("{host}:{port}"))
     })
 }
 
@@ -190,6 +207,16 @@ mod tests {
             user: user.map(str::to_owned),
             read_only: false,
         }
+    }
+
+    #[test]
+    fn primary_ports_come_first_even_for_a_member_that_is_down() {
+        let mut status = status(&["down:5432", "new:5432", "old:5432"]);
+        status.members[1].facts.primary_port = Some(8432);
+        status.members[2].version = Some("0.6.0".to_owned());
+        let dsn = build(&status, &args("shop", None), false).expect("three members");
+        let expected = "host=down,new,down,new,old port=8432,8432,5432,5432,5432 ";
+        assert!(dsn.libpq.starts_with(expected), "{}", dsn.libpq);
     }
 
     #[test]

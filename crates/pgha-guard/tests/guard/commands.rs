@@ -130,8 +130,8 @@ fn a_tree_gets_the_given_environment_and_nothing_else() {
         "the guard's own environment: {log}"
     );
     assert!(
-        log.lines().any(|line| line == "0"),
-        "none of the guard's sockets: {log}"
+        log.lines().any(|line| line == "3"),
+        "the library, the board and the inbox, and none of the guard's sockets: {log}"
     );
     assert!(
         log.contains("SigBlk:\t0000000000000000"),

@@ -143,6 +143,7 @@ impl Agent {
             local_operations: self.publish.borrow().local_operations.clone(),
             facts: Facts {
                 hiccups: self.hiccups.recent.clone(),
+                primary_port: self.context.node.primary_port.get().copied().flatten(),
                 postgres_version: self.binaries.version.clone(),
                 ..facts
             },

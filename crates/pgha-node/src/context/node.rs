@@ -32,6 +32,8 @@ pub struct Node {
     /// Local problems that need an operator.
     pub findings: LocalFindings,
     pub session_proxies: SessionProxies,
+    /// The port of `proxy.primary`, if it could be bound.
+    pub primary_port: OnceLock<Option<u16>>,
     joined: OnceLock<Arc<Joined>>,
     agent: OnceLock<mpsc::UnboundedSender<Event>>,
 }
@@ -56,6 +58,7 @@ impl Node {
             findings: LocalFindings::new(wake.clone()),
             wake,
             session_proxies: SessionProxies::default(),
+            primary_port: OnceLock::new(),
             joined: OnceLock::new(),
             agent: OnceLock::new(),
         }

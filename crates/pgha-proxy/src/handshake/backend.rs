@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use futures_util::FutureExt as _;
 use pgha_board::offer::{ANSWERED, CANCEL, DECLINED, LOGGED_IN, NOT_READY, Offer};
 use tokio::time::{sleep_until, timeout};
 
@@ -76,6 +77,7 @@ impl Backend {
         let report = loop {
             let check_at = match waiting.check(permit, shared) {
                 Ok(check_at) => check_at,
+                Err(_) if let Some(report) = self.ticket.report().now_or_never() => break report,
                 Err(error) if self.ticket.withdraw() => return Err(error),
                 Err(_) => break Some(ANSWERED),
             };

@@ -57,6 +57,27 @@ async fn reconnects_are_held_and_served_by_the_new_primary() {
 }
 
 #[tokio::test]
+async fn primary_port_holds_and_forwards_but_refuses_new_clients_of_another_primary() {
+    let (rig, (primary, server)) = (Rig::start(), Rig::primary(Behavior::Normal).await);
+    let is_refused = || {
+        std::net::TcpStream::connect(rig.primary_port)
+            .is_err_and(|it| it.kind() == std::io::ErrorKind::ConnectionRefused)
+    };
+    let mut held = Client::begin_login(rig.primary_port).await;
+    rig.wait_for_held(1).await;
+    rig.forward(1, primary.read_write);
+    held.expect_login().await;
+    wait_until("a refusal", is_refused).await;
+    assert_eq!(held.query("forwarded").await, "forwarded");
+    rig.serve(2, server.address);
+    wait_until("the listener", || !is_refused()).await;
+    assert_eq!(
+        Client::login(rig.primary_port).await.query("own").await,
+        "own"
+    );
+}
+
+#[tokio::test]
 async fn a_login_under_way_is_waited_for() {
     let (rig, _server) = Rig::primary(Behavior::Challenges).await;
     let mut client = Client::begin_login(rig.read_write).await;

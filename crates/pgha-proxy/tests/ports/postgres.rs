@@ -147,7 +147,7 @@ async fn readers_outlive_the_port_but_not_a_manual_promotion() {
             address,
             weight: 1,
             is_distant,
-        }]
+        }];
     });
     postgres.rig.admission.set(Epoch(1), true).unwrap();
     let readers = [

@@ -106,9 +106,12 @@ impl Claimed {
         );
         let (server, stats) = (self.server.clone(), self.bound.ports.stats());
         let access = Arc::new(access);
-        Ok(Context::new(
-            config, started, access, formation, server, stats,
-        ))
+        let context = Context::new(config, started, access, formation, server, stats);
+        context
+            .node
+            .primary_port
+            .get_or_init(|| self.bound.primary_port);
+        Ok(context)
     }
 }
 

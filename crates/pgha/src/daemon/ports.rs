@@ -21,6 +21,7 @@ pub(super) struct BoundPorts {
     pub(super) grpc: TcpListener,
     pub(super) http: TcpListener,
     pub(super) ports: Ports,
+    pub(super) primary_port: Option<u16>,
 }
 
 impl BoundPorts {
@@ -35,7 +36,21 @@ impl BoundPorts {
         if config.pooler.is_some() {
             ports.bind_for_poolers()?;
         }
+        let primary = listeners
+            .proxy_primary
+            .map(|port| (ports.bind_primary(port.address), port.is_default));
+        let primary_port = match primary {
+            Some((Err(error), true)) => {
+                tracing::warn!(
+                    "{error}; meanwhile, applications may reach this member through another one"
+                );
+                None
+            }
+            Some((bound, _)) => Some(bound?.port()),
+            None => None,
+        };
         Ok(Self {
+            primary_port,
             grpc: bind("listen", listeners.grpc)?,
             http: bind("http.listen", listeners.http)?,
             ports,

@@ -32,8 +32,8 @@ impl Agent {
             tracing::info!("{}", log_phrases(&kind)[0]);
         }
         if matches!(kind, JobKind::Promote { .. }) {
-            // Disconnect read-only sessions: once PostgreSQL is promoted, they could write and
-            // bypass the gate.
+            // Disconnect read-only sessions: their backends would only notice the promotion at the
+            // next query.
             let epoch = self.state.borrow().state.epoch;
             if let Err(error) = self.context.admission.set(epoch, false) {
                 tracing::warn!(%error, "could not disconnect read-only sessions before promotion");

@@ -101,6 +101,7 @@ pub(crate) fn open(epoch: u64) -> GateSetting {
 pub(crate) struct Rig {
     pub(crate) read_write: SocketAddr,
     pub(crate) read_only: SocketAddr,
+    pub(crate) primary_port: SocketAddr,
     pub(crate) gate: Arc<Gate>,
     pub(crate) admission: Arc<ReadOnlyAdmission>,
     pub(crate) board: LeaseBoard,
@@ -171,6 +172,10 @@ impl Rig {
         Self {
             read_write: ports.read_write_address().unwrap(),
             read_only: ports.read_only_address().unwrap(),
+            // A port that the kernel has chosen is released when it stops listening.
+            primary_port: ports
+                .bind_primary(([127, 0, 8, 1], ports.read_write_address().unwrap().port()).into())
+                .unwrap(),
             stats: ports.stats(),
             pooler_fence: ports.pooler_fence(),
             running: tokio::spawn(ports.run(wiring, shutdown.clone())),
