@@ -66,11 +66,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} refused client connections'
-      - alert: PghaCommitsUnconfirmed
-        expr: increase(pgha_proxy_unconfirmed_total[10m]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: Commits on {{ $labels.instance }} were not confirmed by a synchronous standby
       - alert: PghaPoolFull
         expr: pgha_pool_waiting > 0
         for: 2m

@@ -47,7 +47,6 @@ tests:
       - {series: 'pgha_is_healthy{instance="n2"}', values: '0x30'}
       - {series: 'pgha_replay_lag_bytes{instance="n2"}', values: '536870912x30'}
       - {series: 'pgha_proxy_refused_total{instance="n2"}', values: '0x10 3x20'}
-      - {series: 'pgha_proxy_unconfirmed_total{instance="n2"}', values: '0x10 1x20'}
       - {series: 'pgha_pool_waiting{instance="n2",port="read-write"}', values: '4x30'}
       - {series: 'pgha_certificate_start_timestamp_seconds{instance="n2"}', values: '-864000x30'}
       - {series: 'pgha_certificate_end_timestamp_seconds{instance="n2"}', values: '86400x30'}
@@ -75,11 +74,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
             exp_annotations: {summary: n2 refused client connections}
-      - alertname: PghaCommitsUnconfirmed
-        eval_time: 12m
-        exp_alerts:
-          - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: Commits on n2 were not confirmed by a synchronous standby}
       - alertname: PghaPoolFull
         eval_time: 12m
         exp_alerts:

@@ -80,7 +80,7 @@ impl Finding {
     /// Returns true for a problem or warning about the cluster's present state.
     pub(crate) fn is_current(&self) -> bool {
         /// These checks rightly remember what the campaign did.
-        const OF_THE_PAST: [&str; 4] = ["loss", "hiccups", "rehearsal", "cancelled waits"];
+        const OF_THE_PAST: [&str; 3] = ["loss", "hiccups", "rehearsal"];
         /// Properties of a loaded test machine, of a seed, and of PostgreSQL before version 17.
         const OF_THE_SETUP: [&str; 6] = [
             "automatic failover, with possible data loss",

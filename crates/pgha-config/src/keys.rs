@@ -236,7 +236,7 @@ keys! {
     "virtual_ip_interface", Given::Flag("virtual-ip-interface"), Text, "NAME", "the interface with an address in the same subnet",
         "Network interface for both virtual IPs";
     "postgres.listen", Given::Flag("pg-listen"), Text, "IP:PORT", "0.0.0.0:5433",
-        "Listen address of PostgreSQL itself, used by replication and the sidecar's proxy";
+        "Listen address of PostgreSQL itself, used for replication";
     "postgres.advertise", Given::Flag("pg-advertise"), Text, "HOST:PORT", "host of `advertise`, port of `postgres.listen`",
         "Address that other members use to reach PostgreSQL on this member";
     "postgres.direct", Given::Flag("pg-direct"), Switch, "BOOL", "false",

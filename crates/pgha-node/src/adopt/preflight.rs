@@ -5,7 +5,6 @@ use std::net::TcpListener;
 
 use pgha_core::{Source, SystemIdentifier};
 use pgha_data::config::RESTORE_COMMAND;
-use pgha_data::config::hba_line::HbaLine;
 use pgha_data::environment::is_inherited;
 use pgha_data::existing::{AdoptedServer, read_server_settings};
 use pgha_postgres::SourceError;
@@ -27,16 +26,6 @@ pub(super) fn obstacles(
 ) -> Vec<String> {
     let config = &server.config;
     let mut found = unpreservable_rejects(&adopted.access);
-    let uses_pam = |line: &&String| {
-        let rule = HbaLine::parse(line).ok().flatten();
-        rule.is_some_and(|it| it.address.is_some() && it.method.is("pam"))
-    };
-    found.extend(adopted.access.iter().filter(uses_pam).map(|line| {
-        format!(
-            "PAM would see a loopback address for the clients of `{line}`: move restrictions by \
-             host from PAM into pg_hba.conf, and make the line a cluster setting"
-        )
-    }));
     let mut changed = adopted.settings.changed.iter();
     let delay = changed.find(|it| it.name == "recovery_min_apply_delay");
     if let Some(delay) = delay.filter(|_| !config.tags.contains_key("apply_delay")) {
