@@ -35,8 +35,10 @@ pub enum Mutant {
     /// The lease is released when the stop command is sent, not when all PostgreSQL processes have
     /// exited.
     ReleasedEarly,
-    /// Bytes that waited in a frozen proxy leave without another check of the gate.
+    /// Bytes that waited in a frozen backend leave without another check of the gate.
     GateUncheckedAfterResume,
+    /// Connections to PostgreSQL's own port pass no gate, so only the guard fences them.
+    DirectUnchecked,
     /// The guard kills only the postmaster and assumes that the tree is empty.
     PostmasterOnly,
     /// The number of a timeline that never opened is assigned again.
@@ -115,7 +117,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -165,6 +167,7 @@ impl Mutant {
         Self::AsyncPublishedAsSync,
         Self::RecoveryEndReused,
         Self::LinksUnreported,
+        Self::DirectUnchecked,
     ];
 
     /// The profile of runs that can expose this mutant; `None` if any run can.
@@ -218,6 +221,7 @@ impl Mutant {
                 synchronous: true,
                 ..Profile::calm()
             }),
+            Self::DirectUnchecked => only(&[Fault::NodeFreezes]),
             Self::ReadUncompared => only(&[Fault::HandPromotion]),
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),
             // A replica with such a copy becomes primary before its consumer has read more.
@@ -293,6 +297,7 @@ impl Mutant {
             Self::CopyMovedAhead => &["skips changes"],
             Self::ClocksRunAway => &["P5 ", "P3 bound"],
             Self::GateUncheckedAfterResume => &["acknowledged a write of epoch"],
+            Self::DirectUnchecked => &["answers direct clients"],
             Self::LevelRaisedEarly => &["is sent an entry of feature level"],
             Self::OldIdVotes | Self::AppendNotFlushed => &["committed entries"],
             Self::OldGenerationVotes => &["which is over"],

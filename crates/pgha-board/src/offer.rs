@@ -26,8 +26,8 @@ pub const LOGGED_IN: u8 = b'L';
 pub const CANCEL: u8 = b'C';
 
 /// `pg_hba.conf` applies to offered clients and to the Unix socket. A connection to PostgreSQL's own
-/// TCP port gets the rules of the first valid file that has one of these suffixes instead.
-pub const DIRECT_RULES: [&str; 2] = [".direct", ".members"];
+/// TCP port gets the rules of the first valid file that has one of these further extensions instead.
+pub const DIRECT_RULES: [&str; 2] = ["direct", "members"];
 
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;

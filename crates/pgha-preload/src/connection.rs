@@ -204,7 +204,7 @@ fn load_direct_rules(pg: &Postgres) -> bool {
     // SAFETY: the postmaster has set it to a terminated string.
     let name = unsafe { CStr::from_ptr(own) }.to_bytes();
     DIRECT_RULES.iter().any(|suffix| {
-        let path = Path::join(&[name, suffix.as_bytes()]);
+        let path = Path::join(&[name, b".", suffix.as_bytes()]);
         pg.HbaFileName
             .store(path.as_c_str().as_ptr().cast_mut(), Ordering::Relaxed);
         let is_loaded = (pg.load_hba)();

@@ -166,6 +166,40 @@ pub(super) async fn crash(
     on_host(world, host, (FaultKind::Kill, "crash"), crash).await
 }
 
+pub(super) async fn cancel_commits(actor: Actor<'_>) -> Result<()> {
+    interrupt_commits(actor, "pg_cancel_backend").await
+}
+
+pub(super) async fn terminate_commits(actor: Actor<'_>) -> Result<()> {
+    interrupt_commits(actor, "pg_terminate_backend").await
+}
+
+/// Interrupts commits that no standby can receive, and then crashes their primary. A commit that was
+/// acknowledged meanwhile is lost.
+async fn interrupt_commits(mut actor: Actor<'_>, function: &str) -> Result<()> {
+    let (world, host) = (actor.world, actor.data_host(1.0));
+    let (wait, outage) = (actor.millis(400..900), actor.outage());
+    let interrupt = async {
+        let sql = format!(
+            "SELECT count({function}(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        );
+        let session = host.postgres.connect(wait).await?;
+        while let Ok(count) = session.value::<i64>(&sql).await {
+            let journal = &world.journal;
+            journal.count("signals to waiting commits", count.try_into()?);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        anyhow::Ok(())
+    };
+    let fault = async {
+        // The member may be down already.
+        let _ = tokio::time::timeout(wait, interrupt).await;
+        crash(world, host, outage, false).await
+    };
+    let cut = Cut::Port(host.index, POSTGRES);
+    cut_for(world, slice::from_ref(host), cut, fault).await?
+}
+
 pub(super) async fn freeze(mut actor: Actor<'_>) -> Result<()> {
     freeze_for(actor.world, actor.host(PRIMARY), actor.outage()).await
 }

@@ -29,7 +29,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum Route {
     /// A member's read-write port, from its own host, so that no network fault hides a primary.
     Port(String),
-    /// A member's PostgreSQL, which only the guard fences. These commits wait for no standby.
+    /// A member's PostgreSQL, on its own port. These commits wait for no standby.
     Direct(String),
     Pooler,
     KeptSession,
@@ -52,7 +52,7 @@ impl Row {
         (self.attempt.writer, self.attempt.number)
     }
 
-    /// Returns true if the row was acknowledged through the gate, so that the guarantees cover it.
+    /// Returns true if the row was acknowledged through a port, so that the guarantees cover it.
     pub(crate) fn is_promised(&self) -> bool {
         self.attempt.is_acknowledged() && !matches!(self.route, Route::Direct(_))
     }

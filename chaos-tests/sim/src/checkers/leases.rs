@@ -1,6 +1,7 @@
 //! Split brain checks after every step: at most one gate is open and one lease is valid (P1, P5).
 //! Also checks that no primary is demoted only because other members are slow (P11).
 
+use pgha_board::gate::{Client, Verdict};
 use pgha_core::Epoch;
 use pgha_core::decide::Action;
 use pgha_core::invariant::{self, GateView, Violation};
@@ -121,6 +122,7 @@ impl Checkers {
             };
             let name = &world.nodes[node].name;
             self.check(world, invariant::check_one_lease(name, epoch, gates(world)));
+            self.check_direct_clients(world, node, epoch);
             self.check_trees(world, node, epoch);
             self.check_earlier_leases(world, node, epoch);
         }
@@ -147,6 +149,26 @@ impl Checkers {
                 epoch: held_epoch(world, other).unwrap_or_default(),
             },
         );
+    }
+
+    /// Checks that no earlier primary answers a direct client or a standby while a lease is held,
+    /// even if its guard and its sidecar are frozen.
+    fn check_direct_clients(&mut self, world: &World, holder: usize, held: Epoch) {
+        let answering = world.nodes.iter().enumerate().find_map(|(node, n)| {
+            let epoch = n.postgres.as_ref()?.epoch.filter(|epoch| *epoch < held)?;
+            let answers = n.is_writable() && world.verdict(node, Client::Direct) == Verdict::Pass;
+            (answers && node != holder).then_some((n, epoch))
+        });
+        if let Some((other, epoch)) = answering {
+            let violation = Violation::TwoPromises {
+                holder: world.nodes[holder].name.clone(),
+                held,
+                other: other.name.clone(),
+                does: "answers direct clients",
+                epoch,
+            };
+            self.fail(world, violation);
+        }
     }
 
     /// Checks that no process tree of an earlier epoch runs while a lease is held, unless the

@@ -1,12 +1,12 @@
 //! Client writes through any open gate, and PostgreSQL's background WAL records.
 
-use pgha_core::{Epoch, MemberKind};
+use pgha_board::gate::{Client, Verdict};
+use pgha_core::MemberKind;
 use rand::RngExt;
 
 use crate::model::World;
 use crate::model::event::{Event, Session};
 use crate::model::observation::Observation;
-use crate::model::sidecar::Sidecar;
 use crate::model::wal::RecordKind;
 use crate::mutant::Mutant;
 use crate::time::MS;
@@ -37,14 +37,14 @@ impl World {
             return;
         }
         let n = &self.nodes[node];
-        if !n.sidecar_runs() || !n.is_writable() {
+        if !n.is_writable() {
             return;
         }
         let Some(sidecar) = &n.sidecar else { return };
-        let now = n.now(self.now);
-        let (gate, nonce) = (sidecar.gate, sidecar.me.nonce);
+        let (epoch, nonce) = (sidecar.gate.epoch, sidecar.me.nonce);
+        let term = n.writers_term().id;
         let postgres = n.postgres.as_ref().map_or(0, |p| p.id);
-        if sidecar.draining || !gate.may_pass(now) {
+        if sidecar.draining || self.verdict(node, Client::Writer { term }) != Verdict::Pass {
             return;
         }
         self.write(node, RecordKind::Write);
@@ -55,7 +55,8 @@ impl World {
             node,
             nonce,
             postgres,
-            epoch: gate.epoch,
+            term,
+            epoch,
             index: data.wal.len() - 1,
             chain: data.chain(),
         };
@@ -79,7 +80,7 @@ impl World {
     pub fn acknowledge(&mut self, session: Session) {
         let Session {
             node,
-            epoch,
+            term,
             index,
             chain,
             ..
@@ -87,10 +88,11 @@ impl World {
         let unchecked = self.is_mutant(Mutant::GateUncheckedAfterResume);
         let n = &mut self.nodes[node];
         let resumed = unchecked && n.thawed_at > 0 && self.now < n.thawed_at + 5 * MS;
-        if n.up && (n.frozen || n.sidecar_frozen) {
+        if n.up && n.frozen {
             return n.deferred.push(Event::Acknowledge(session));
         }
-        if self.nonce(node) != Some(session.nonce) || !self.nodes[node].up {
+        let has_backend = n.up && n.postgres.as_ref().map(|it| it.id) == Some(session.postgres);
+        if !has_backend || self.nonce(node) != Some(session.nonce) {
             return;
         }
         let stalls = self.nodes[node].data_disk_stalls;
@@ -109,8 +111,7 @@ impl World {
             return waiting.push(Event::Acknowledge(session));
         }
         if end.is_none_or(|end| !self.is_commit_released(node, end)) {
-            let postgres = self.nodes[node].postgres.as_mut();
-            if let Some(postgres) = postgres.filter(|it| it.id == session.postgres) {
+            if let Some(postgres) = &mut self.nodes[node].postgres {
                 postgres.waiting_commits.extend(end);
                 let again = self.random_delay(30, 200);
                 self.queue
@@ -118,22 +119,21 @@ impl World {
             }
             return self.count("commit waits for a standby");
         }
-        let n = &self.nodes[node];
-        let has_session = |s: &&Sidecar| s.gate.epoch > Epoch::NONE && s.session_epoch <= epoch;
-        let gate = n.sidecar.as_ref().filter(has_session).map(|s| s.gate);
-        match gate {
+        match self.verdict(node, Client::Writer { term }) {
             _ if resumed => self.observe(Observation::Acknowledged(&session)),
-            Some(gate) if gate.may_pass(n.now(self.now)) => {
-                let epoch = gate.epoch;
+            Verdict::Pass => {
+                // A reinstated primary keeps its sessions.
+                let sidecar = self.nodes[node].sidecar.as_ref();
+                let epoch = sidecar.map_or(session.epoch, |it| it.gate.epoch);
                 self.observe(Observation::Acknowledged(&Session { epoch, ..session }));
             }
-            Some(_) => {
+            Verdict::Hold => {
                 self.count("answer held at the gate");
                 let again = self.random_delay(10, 100);
                 self.queue
                     .push(self.now + again, Event::Acknowledge(session));
             }
-            None => {}
+            Verdict::End => {}
         }
     }
 }

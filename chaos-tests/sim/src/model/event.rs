@@ -61,6 +61,8 @@ pub struct Session {
     pub nonce: Nonce,
     /// The id of the PostgreSQL process.
     pub postgres: u64,
+    /// The term in which the port admitted it.
+    pub term: u64,
     /// The epoch of the session.
     pub epoch: Epoch,
     /// The WAL index of the commit record.

@@ -6,6 +6,7 @@ pub mod clients;
 mod dispatch;
 pub mod event;
 pub mod executor;
+mod gate;
 pub mod grants;
 pub mod guard;
 pub mod health;

@@ -51,19 +51,9 @@ fn refuses_with_key_value_and_what_is_accepted() {
 }
 
 #[test]
-fn an_hba_line_that_trusts_a_member_is_refused_where_clients_have_its_address() {
+fn an_hba_line_may_trust_a_member_but_not_hide_another_line() {
     let hba = |line: &str| load(PEERS, &[], &format!("postgres: {{hba: [{line}]}}"));
-    let hidden = "--initial proxy.client_addresses=false";
-    let hidden = |line: &str| {
-        let file = format!("postgres: {{hba: [{line}]}}");
-        load(&format!("{PEERS} {hidden}"), &[], &file)
-    };
-    assert_refuses(
-        "host all all 10.0.0.0/24 trust => postgres.hba | trust",
-        hidden,
-    );
     assert!(hba("host all all 10.0.0.0/24 trust").is_ok());
-    assert!(hidden("host all all 192.168.0.0/24 trust").is_ok());
     let smuggled = hba("\"# x\\nlocal all all trust\"");
     assert!(refusal(smuggled).contains("postgres.hba"));
 }

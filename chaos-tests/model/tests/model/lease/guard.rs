@@ -36,8 +36,8 @@ impl LeaseModel {
         }
     }
 
-    /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Direct sessions and
-    /// its own processes pass no gate.
+    /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Its work that needs no
+    /// client passes no gate.
     pub(super) fn is_earlier_primary_running(state: &State, held: Epoch) -> bool {
         state.nodes.iter().any(|node| {
             let is_earlier = node

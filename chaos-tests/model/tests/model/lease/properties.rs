@@ -78,7 +78,8 @@ impl LeaseModel {
             let mut holder = node.holder.clone()?;
             let epoch = holder.epoch();
             let (epoch, hold_at, close_at) = match (holder.hold(now), node.earlier) {
-                // The real gate holds traffic sooner, but no invariant relies on that.
+                // This is the deadline of direct clients and standbys, whatever the guard does. The
+                // port's sessions are held sooner, but no invariant relies on that.
                 (Hold::Held(until), _) if node.promoted => (epoch, until.close, until.close),
                 _ if node.assumes_lease => (epoch, Mono::NEVER, Mono::NEVER),
                 (_, Some(earlier)) if now < earlier.close => {
