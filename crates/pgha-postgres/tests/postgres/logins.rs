@@ -55,6 +55,7 @@ fn logins_need_a_password_over_tcp() {
         node.write_authentication(&["host all nobody 127.0.0.1/32 reject"]);
         session.reload(LIMIT).await.unwrap();
         let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE 'nobody' = ANY(user_name)";
-        assert_eq!(value::<i64>(&client, rules).await, 1);
+        // Once for pgha's ports, and once for PostgreSQL's own.
+        assert_eq!(value::<i64>(&client, rules).await, 2);
     });
 }

@@ -125,16 +125,18 @@ fn names_round_trip_through_authentication_files() {
             write_authentication(&node.layout, &options).unwrap();
 
             let rules = "SELECT coalesce(error, type || ' ' || array_to_string(user_name, ' | ')) \
-                         FROM pg_hba_file_rules ORDER BY line_number LIMIT 7";
+                         FROM pg_hba_file_rules ORDER BY line_number LIMIT 4";
             let wanted = [
                 format!("local {SIDECAR_ROLE}"),
-                format!("host {SIDECAR_ROLE}"),
                 format!("local {superuser}"),
-                format!("host {replication_user}"),
-                format!("host {replication_user}"),
                 format!("local {replication_user}"),
-                format!("host {replication_user}"),
+                format!("host {SIDECAR_ROLE} | {replication_user}"),
             ];
+            assert_eq!(texts_of(&client, rules).await, wanted, "{options:?}");
+            let [direct, _] = node.layout.direct_hba_files();
+            std::fs::copy(direct, node.layout.hba_file()).unwrap();
+            let users = [SIDECAR_ROLE, replication_user, replication_user, replication_user];
+            let wanted = users.map(|user| format!("host {user}"));
             assert_eq!(texts_of(&client, rules).await, wanted, "{options:?}");
             if installation().version.major >= 15 {
                 let map = "SELECT coalesce(error, sys_name || ' | ' || pg_username) \
