@@ -1,8 +1,9 @@
-//! Compares the throughput of the primary's read-write port with HAProxy and with direct
-//! connections.
+//! Compares the throughput of the read-write ports with direct connections and with HAProxy.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+
+use anyhow::Context;
 
 use crate::figures::{Figure, Unit, median};
 use crate::pgbench::{TPS, TRANSACTIONS, parse_number};
@@ -12,10 +13,11 @@ use pgha_harness::plain::HaProxy;
 use pgha_harness::{plain, process};
 
 /// Rounds are interleaved, so that background load affects all paths equally.
-const ROUNDS_MAX: usize = 5;
+const ROUNDS_MAX: usize = 8;
 const SECONDS: &str = "5";
 const SCALE: &str = "10";
-const TITLES: [&str; 3] = ["direct", "pgha", "HAProxy"];
+/// Smaller differences are noise.
+const RATIO_MIN: f64 = 0.9;
 
 /// One kind of load: title, pgbench's script, clients.
 const WORKLOADS: [(&str, &str, &str); 4] = [
@@ -33,9 +35,10 @@ pub(super) struct Sample {
 
 pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let options =
-        ClusterOptions::with_default_sizes(1).initial("postgres.parameters.max_connections", 300);
+        ClusterOptions::with_default_sizes(2).initial("postgres.parameters.max_connections", 300);
     let mut cluster = Cluster::start_with(options).await?;
-    let at = cluster.members[0].addresses;
+    let primary = cluster.primary().await?;
+    let at = cluster.member(&primary)?.addresses;
     let port = cluster.ports.take()?;
     let haproxy = start_haproxy(&cluster, port, at.postgres.port()).await?;
     let bench = Pgbench {
@@ -45,19 +48,24 @@ pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
         at.postgres.port(),
         &["--initialize", "--quiet", "--scale", SCALE],
     )?;
-    let sidecar = cluster.members[0].sidecar_pid()?;
+    let replica = cluster.members.iter().find(|it| it.name != primary);
+    let replica = replica.context("no replica")?;
     let haproxy_pid = i32::try_from(haproxy.child.0.id())?;
     let paths = [
         (at.postgres.port(), None),
-        (at.read_write.port(), Some(sidecar)),
+        (at.read_write.port(), None),
+        (
+            replica.addresses.read_write.port(),
+            Some(replica.sidecar_pid()?),
+        ),
         (port, Some(haproxy_pid)),
     ];
     let mut figures = Vec::new();
     for (title, script, clients) in WORKLOADS {
-        let mut samples: [Vec<Sample>; 3] = Default::default();
+        let mut samples: [Vec<Sample>; 4] = Default::default();
         for round in 0..rounds.min(ROUNDS_MAX) {
             for step in 0..paths.len() {
-                // Each path is first, second and last in turn.
+                // Each path is first in turn.
                 let which = (round + step) % paths.len();
                 let (port, proxy) = paths[which];
                 samples[which].push(bench.sample(port, proxy, script, clients)?);
@@ -70,46 +78,31 @@ pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-fn compare(title: &str, samples: &[Vec<Sample>; 3]) -> Vec<Figure> {
-    let tps = |which: usize| {
-        samples[which]
-            .iter()
-            .map(|sample| sample.tps)
-            .collect::<Vec<_>>()
-    };
-    let cpu = |which: usize| {
-        samples[which]
-            .iter()
-            .filter_map(|sample| sample.cpu_us)
-            .collect::<Vec<_>>()
-    };
-    let [direct, pgha, haproxy] = [0, 1, 2].map(|which| median(&tps(which)).unwrap_or(f64::NAN));
-    let (own, other) = (cpu(1), cpu(2));
-    let limit = median(&other);
-    let rates = [0, 1, 2].map(|which| {
-        format!(
-            "{} {:.0}/s",
-            TITLES[which],
-            median(&tps(which)).unwrap_or(0.0)
-        )
+fn compare(title: &str, samples: &[Vec<Sample>; 4]) -> Vec<Figure> {
+    let [direct, port, forwarded, haproxy] = samples.each_ref().map(|samples| {
+        let tps: Vec<_> = samples.iter().map(|sample| sample.tps).collect();
+        median(&tps).unwrap_or(f64::NAN)
     });
-    vec![
+    let [.., own_cpu, other_cpu] = samples
+        .each_ref()
+        .map(|samples| Vec::from_iter(samples.iter().filter_map(|sample| sample.cpu_us)));
+    let limit = median(&other_cpu);
+    let ratio = |what: &str, tps: f64, baseline: f64| {
         Figure::new(
-            format!("{title}: TPS, pgha to HAProxy"),
+            format!("{title}: TPS, {what}"),
             Unit::Ratio,
-            vec![pgha / haproxy],
+            vec![tps / baseline],
         )
-        .at_least(1.0)
-        .note(format!(
-            "{}; to direct: pgha {:.2}, HAProxy {:.2}; aim 1.1 x HAProxy",
-            rates.join(", "),
-            pgha / direct,
-            haproxy / direct
-        )),
+        .at_least(RATIO_MIN)
+        .note(format!("{tps:.0}/s to {baseline:.0}/s"))
+    };
+    vec![
+        ratio("primary's port to direct", port, direct),
+        ratio("replica's port to HAProxy", forwarded, haproxy),
         Figure::new(
-            format!("{title}: proxy CPU for a transaction"),
+            format!("{title}: CPU to forward a transaction"),
             Unit::Microseconds,
-            own,
+            own_cpu,
         )
         .below(limit, None)
         .note(format!("HAProxy {:.1} us", limit.unwrap_or(f64::NAN))),

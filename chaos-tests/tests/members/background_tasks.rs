@@ -6,7 +6,7 @@ use pgha_harness::{Cluster, ClusterOptions};
 use crate::helpers::{TIMEOUT, path_string, until_value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_checks_run_without_a_socket_directory_or_client_map() -> anyhow::Result<()> {
+async fn health_checks_run_without_a_socket_directory() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(1).initial("lock_queue_max", "2s"))?;
     let member = &mut cluster.members[0];
     let sockets = member.directory.join("sockets");
@@ -14,13 +14,6 @@ async fn health_checks_run_without_a_socket_directory_or_client_map() -> anyhow:
     member.start()?;
     cluster.wait_healthy(TIMEOUT).await?;
 
-    // The first start created the client map. The second cannot open it.
-    let (member, map) = (&mut cluster.members[0], sockets.join("clients"));
-    member.stop(TIMEOUT).await?;
-    std::fs::remove_file(&map)?;
-    std::fs::create_dir(&map)?;
-    member.start()?;
-    cluster.wait_healthy(TIMEOUT).await?;
     let port = cluster.read_write("n1")?;
     let holder = port.connect(TIMEOUT).await?;
     holder.run("CREATE TABLE shop ()").await?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgha_harness::nemesis::{self, Entry, FaultTarget, Intensity, Kind, Schedule};
-use pgha_harness::round::{Outcome, Verdict};
+use pgha_harness::round::Verdict;
 use pgha_harness::series::{self, RoundRunner};
 use pgha_harness::{Cluster, netns, skip, wait};
 
@@ -24,7 +24,7 @@ async fn run_kinds(test: &str, kinds: &[Kind], settings: &[&str]) -> anyhow::Res
         Schedule::generate(*kind, SEED, before.count() as u64)
     };
     let schedules: Vec<Schedule> = kinds.iter().enumerate().map(drawn).collect();
-    run_schedules(test, &schedules, settings).await.map(drop)
+    run_schedules(test, &schedules, settings).await
 }
 
 /// Returns the schedules that can run here, and reports the others as skipped.
@@ -53,9 +53,9 @@ async fn run_schedules(
     test: &str,
     schedules: &[Schedule],
     settings: &[&str],
-) -> anyhow::Result<Vec<Outcome>> {
+) -> anyhow::Result<()> {
     let settings = settings.iter().map(|it| (*it).to_owned()).collect();
-    let (mut outcomes, mut runner) = (Vec::new(), RoundRunner::with_settings(settings));
+    let mut runner = RoundRunner::with_settings(settings);
     let supported = runnable(test, schedules);
     for schedule in supported {
         let kind = schedule.kind.name();
@@ -65,10 +65,9 @@ async fn run_schedules(
         eprintln!("  {summary}");
         let passed = outcome.verdict() == Verdict::Pass;
         anyhow::ensure!(passed, "{kind}: {schedule}: {summary}");
-        outcomes.push(outcome);
     }
     runner.finish();
-    Ok(outcomes)
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,11 +83,9 @@ async fn frozen_processes_and_clock_drift() -> anyhow::Result<()> {
     run_kinds("frozen_processes_and_clock_drift", &kinds, ASYNCHRONOUS).await
 }
 
-/// Until it is fenced, a manually promoted replica accepts direct writes alongside the primary. No
-/// guarantee covers that, but the split brain checker must see it. Its sidecar is frozen so that
-/// this lasts longer than a poll interval.
+/// Its sidecar is frozen, so only the gate keeps it from being a second writer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_real_split_brain_is_detected() -> anyhow::Result<()> {
+async fn a_manually_promoted_replica_acknowledges_no_write() -> anyhow::Result<()> {
     let entry = |at_ms, kind, length_ms| Entry {
         at: Duration::from_millis(at_ms),
         kind,
@@ -104,12 +101,8 @@ async fn a_real_split_brain_is_detected() -> anyhow::Result<()> {
             entry(1_000, Kind::PromotedByHand, 0),
         ],
     };
-    let test = "a_real_split_brain_is_detected";
-    for outcome in run_schedules(test, &[schedule], ASYNCHRONOUS).await? {
-        let seen = |what: &String| what.contains("two PostgreSQL completed writes");
-        anyhow::ensure!(outcome.uncovered.iter().any(seen), "{outcome:?}");
-    }
-    Ok(())
+    let test = "a_manually_promoted_replica_acknowledges_no_write";
+    run_schedules(test, &[schedule], ASYNCHRONOUS).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -141,31 +141,6 @@ async fn an_invalid_file_is_refused() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without client addresses, every client appears to come from a member, so such a rule would admit
-/// all of them.
-#[tokio::test]
-async fn an_hba_rule_that_trusts_the_members_network_is_refused() -> anyhow::Result<()> {
-    let fixture = Fixture::new()?;
-    let peers = "n1=10.7.0.1:7400,n2=10.7.0.2:7400,n3=10.7.0.3:7400";
-    for line in [
-        "host all all 10.7.0.0/24 trust",
-        "host all all 127.0.0.0/8 trust",
-        "host all all 0.0.0.0/0 trust",
-        "host all all 10.7.0.2/32 trust",
-        "host all all 10.7.0.3 255.255.255.255 trust",
-        "hostssl all all samenet trust",
-        "host all all all password",
-        "local all all trust",
-    ] {
-        let path = fixture.config(&format!("postgres:\n  hba: [\"{line}\"]\n"))?;
-        let hidden = "proxy.client_addresses=false";
-        let flags = ["--config", &path, "--peers", peers, "--initial", hidden];
-        let words = ["postgres.hba", line, "member addresses", "scram-sha-256"];
-        fixture.assert_refused(&flags, &words).await.context(line)?;
-    }
-    Ok(())
-}
-
 /// With `check-config`, which contacts no peer even if it accepts them.
 #[tokio::test]
 async fn remote_peers_need_a_secret() -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::helpers::{
-    assert_prints, path_string, set, status_of, until_converged, until_logged, until_prints,
+    assert_prints, path_string, set, status_of, until_converged, until_prints,
     until_rows,
 };
 
@@ -181,17 +181,6 @@ async fn differing_peer_lists_form_nothing_until_they_agree() -> anyhow::Result<
     cluster.members[2].start()?;
     cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_writes_replicate(&cluster).await?;
-    cluster.finish();
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn samehost_rules_of_release_0_2_cause_a_warning() -> anyhow::Result<()> {
-    let (own, shared) = ("host all ann samehost reject", "host all app samenet md5");
-    let cluster = Cluster::start_with(ClusterOptions::new(1).flag("--pg-hba", own)).await?;
-    until_logged(cluster.member("n1")?, own).await?;
-    set(&cluster, &[format!("postgres.hba.app={shared}")]).await?;
-    until_prints(&cluster.ctl(), &["doctor"], &[own, shared]).await?;
     cluster.finish();
     Ok(())
 }

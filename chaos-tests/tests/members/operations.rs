@@ -146,7 +146,14 @@ async fn a_rolling_restart_survives_the_raft_leader_and_checks_first() -> anyhow
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_is_not_done_while_the_cluster_may_still_record_a_failure() -> anyhow::Result<()> {
     let (mut cluster, ctl) = start(ClusterOptions::new(3)).await?;
-    let [primary, replica, other] = primary_first(&cluster).await?;
+    let [primary, first, second] = primary_first(&cluster).await?;
+    // The Raft leader would keep its own result in its log, and might commit it after its restart.
+    let other = wait::until("a replica that leads Raft", TIMEOUT, || async {
+        let leader = cluster.status().await?.raft.leader;
+        leader.filter(|it| *it != primary).context("none")
+    })
+    .await?;
+    let replica = if other == first { second } else { first };
     let checkpointer = cluster.member(&replica)?.backends("checkpointer");
     let checkpointer = checkpointer.first().context("no checkpointer")?.pid;
     process::signal(checkpointer, Signal::SIGSTOP);

@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough clients that fair balancing uses both replicas.
 const SESSIONS: u8 = 8;
 /// The port of the very PostgreSQL that serves a session, and whether it is a replica.
-const WHERE: &str = "SELECT inet_server_port(), pg_is_in_recovery()";
+const WHERE: &str = "SELECT current_setting('port')::int, pg_is_in_recovery()";
 const CANCELED: &str = "57014";
 
 async fn server_of(session: &Session) -> anyhow::Result<(u16, bool)> {

@@ -94,7 +94,7 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
 /// The third member's PostgreSQL keeps running, and its readers stay connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
-    const WHERE: &str = "SELECT inet_server_port()::text || ' ' || pg_backend_pid()::text";
+    const WHERE: &str = "SELECT current_setting('port') || ' ' || pg_backend_pid()::text";
     let cluster = Cluster::start_with(options()).await?;
     let [_, target, third] = primary_first(&cluster).await?;
     let at = format!("{} ", cluster.member(&third)?.addresses.postgres.port());

@@ -1,18 +1,12 @@
 //! The safety guarantees that hold in every mode.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use pgha_harness::checker;
-use pgha_harness::checker::split_brain::{self, Exemption};
+use pgha_harness::checker::split_brain;
 use pgha_harness::sampler::{Samples, Via, Write};
 
 use super::evidence::Evidence;
 use crate::clients::{Route, Row};
-use crate::journal::FaultKind;
-
-/// How long a thawed guard may take to fence its PostgreSQL.
-const THAW_TIME: Duration = Duration::from_secs(2);
 
 pub(super) fn one_writer(evidence: &Evidence<'_>) -> Result<()> {
     let write = |row: &Row| {
@@ -30,28 +24,10 @@ pub(super) fn one_writer(evidence: &Evidence<'_>) -> Result<()> {
         })
     };
     let writes = evidence.rows.iter().filter_map(write).collect();
-    // The guarantee does not cover direct connections while the guard is frozen too.
-    let mut exemptions = Vec::new();
-    for fault in evidence
-        .journal
-        .faults
-        .borrow()
-        .iter()
-        .filter(|it| it.kind == FaultKind::Freeze)
-    {
-        exemptions.extend(fault.members.iter().map(|member| Exemption {
-            member: member.clone(),
-            from: fault.period.from,
-            until: fault.period.until.saturating_add(THAW_TIME),
-        }));
-    }
-    let (violations, _) = split_brain::check(
-        &Samples {
-            writes,
-            ..Samples::default()
-        },
-        &exemptions,
-    );
+    let violations = split_brain::check(&Samples {
+        writes,
+        ..Samples::default()
+    });
     ensure!(violations.is_empty(), "{}", violations.join("; "));
     Ok(())
 }

@@ -7,40 +7,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::sampler::{OpenGate, Samples, Server, Via, Write};
+use crate::sampler::{OpenGate, Samples, Server, Write};
 
-/// A period in which direct writes to a member are exempt from P1. P1 does not cover a frozen
-/// guard, and pgha cannot prevent a manual promotion.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exemption {
-    /// The member whose PostgreSQL is exempt.
-    pub member: String,
-    /// Start of the period, on the sampler's clock.
-    pub from: Duration,
-    /// End of the period.
-    pub until: Duration,
-}
-
-/// Returns descriptions of the violations, and the number of exempt writes.
-pub fn check(seen: &Samples, exemptions: &[Exemption]) -> (Vec<String>, usize) {
-    let excused = |write: &&Write| {
-        let Via::Direct(name) = &write.via else {
-            return false;
-        };
-        exemptions.iter().any(|exemption| {
-            exemption.member == *name
-                && write.ended >= exemption.from
-                && write.sent <= exemption.until
-        })
-    };
-    let (left_out, writes): (Vec<&Write>, Vec<&Write>) = seen.writes.iter().partition(excused);
+/// Returns descriptions of the violations.
+pub fn check(seen: &Samples) -> Vec<String> {
+    let writes: Vec<&Write> = seen.writes.iter().collect();
     let mut violations = two_servers(&writes);
     violations.extend(timeline_regressions(&writes));
     violations.extend(two_starts(&writes));
     violations.extend(write_epoch_regressions(&writes));
     violations.extend(two_gates(&seen.open));
     violations.extend(gate_epoch_regressions(&seen.open));
-    (violations, left_out.len())
+    violations
 }
 
 /// The period in which a server was certainly serving: from the end of its first operation to the
@@ -192,6 +170,7 @@ pub(crate) fn find_regression(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sampler::Via;
     use proptest::prelude::*;
 
     fn write(member: &str, timeline: u32, sent: u64, ended: u64) -> Write {
@@ -249,7 +228,7 @@ mod tests {
             open("b", 2, 9, 20),
             open("a", 3, 30, 40),
         ];
-        assert_eq!(check(&of(writes, gates), &[]), (Vec::new(), 0));
+        assert_eq!(check(&of(writes, gates)), Vec::<String>::new());
     }
 
     #[test]
@@ -273,59 +252,35 @@ mod tests {
             (vec![], on_two_members, "one epoch"),
             (back, vec![], "epoch of writes went back"),
         ] {
-            let (violations, _) = check(&of(writes, gates), &[]);
+            let violations = check(&of(writes, gates));
             assert!(
                 violations.iter().any(|w| w.contains(expected)),
                 "{expected}: {violations:?}"
             );
         }
         let overlapping = vec![in_epoch(5, 1, at(0)), in_epoch(4, 1, at(5))];
-        assert_eq!(check(&of(overlapping, vec![]), &[]).0, Vec::<String>::new());
+        assert_eq!(check(&of(overlapping, vec![])), Vec::<String>::new());
     }
 
     #[test]
     fn a_second_start_in_an_epoch_is_seen() {
         let at = |sent| write("a", 1, sent, sent + 10);
         let restarted = vec![in_epoch(4, 1, at(0)), in_epoch(4, 2, at(20))];
-        let (violations, _) = check(&of(restarted, Vec::new()), &[]);
+        let violations = check(&of(restarted, Vec::new()));
         assert_eq!(violations.len(), 1, "{violations:?}");
         assert!(
             violations[0].contains("two starts in epoch 4"),
             "{violations:?}"
         );
         let elsewhere = vec![in_epoch(4, 1, at(0)), in_epoch(4, 1, write("b", 2, 20, 30))];
-        assert!(!check(&of(elsewhere, Vec::new()), &[]).0.is_empty());
+        assert!(!check(&of(elsewhere, Vec::new())).is_empty());
         // A restart in place has an epoch of its own, and a reinstatement is no start.
         let fine = vec![
             in_epoch(4, 1, at(0)),
             in_epoch(5, 1, at(20)),
             in_epoch(6, 2, at(40)),
         ];
-        assert_eq!(check(&of(fine, Vec::new()), &[]).0, Vec::<String>::new());
-    }
-
-    #[test]
-    fn only_direct_writes_to_that_member_at_that_time_are_excused() {
-        let mut writes = vec![
-            write("a", 1, 0, 10),
-            write("b", 2, 20, 30),
-            write("a", 1, 31, 40),
-        ];
-        let exemption = |member: &str, until| Exemption {
-            member: member.to_owned(),
-            from: Duration::from_millis(25),
-            until: Duration::from_millis(until),
-        };
-        let seen = of(writes.clone(), Vec::new());
-        assert_eq!(check(&seen, &[exemption("a", 50)]), (Vec::new(), 1));
-        assert!(!check(&seen, &[exemption("c", 50)]).0.is_empty());
-        assert!(!check(&seen, &[exemption("a", 30)]).0.is_empty());
-        writes[2].via = Via::Port("a".to_owned());
-        assert!(
-            !check(&of(writes, Vec::new()), &[exemption("a", 50)])
-                .0
-                .is_empty()
-        );
+        assert_eq!(check(&of(fine, Vec::new())), Vec::<String>::new());
     }
 
     proptest! {
@@ -339,7 +294,7 @@ mod tests {
                 let member = ["a", "b", "c"][index / 7 % 3];
                 writes.push(write(member, timeline, at - before, at + after));
             }
-            prop_assert_eq!(check(&of(writes, Vec::new()), &[]).0, Vec::<String>::new());
+            prop_assert_eq!(check(&of(writes, Vec::new())), Vec::<String>::new());
         }
 
         /// A commit of the old primary is a violation if its interval lies after one of the new
@@ -348,7 +303,7 @@ mod tests {
         fn a_late_commit_is_blamed(delay in 1_u64..1000, took in 0_u64..1000) {
             let late = 30 + delay;
             let writes = vec![write("a", 1, 0, 10), write("b", 2, 20, 30), write("a", 1, late, late + took)];
-            prop_assert!(!check(&of(writes, Vec::new()), &[]).0.is_empty());
+            prop_assert!(!check(&of(writes, Vec::new())).is_empty());
         }
     }
 }

@@ -27,16 +27,9 @@ pub(super) async fn check_round(
     known: Option<u64>,
     began: Instant,
 ) -> anyhow::Result<Outcome> {
-    let (wrong, excused) = split_brain::check(
-        &history.samples,
-        &late_acks::exemptions(injections, history.origin),
-    );
-    let (all, _) = split_brain::check(&history.samples, &[]);
     let since = began.saturating_duration_since(history.origin);
     let mut outcome = Outcome {
-        uncovered: all.into_iter().filter(|one| !wrong.contains(one)).collect(),
-        wrong,
-        excused,
+        wrong: split_brain::check(&history.samples),
         struck: injections
             .iter()
             .filter(|injection| !injection.had_no_effect)

@@ -3,20 +3,14 @@
 //! A client that waits long enough receives what the primary acknowledges after the thaw. The other
 //! checkers accept such a row: it was sent before the successor served, and the journal reports it
 //! lost with the end of its timeline. It is still a violation, because the gate reads the clock
-//! before each write. Some direct writes are covered by no guarantee, and are exempt.
+//! before each write.
 
 use std::time::{Duration, Instant};
 
 use super::Injections;
-use crate::checker::split_brain::Exemption;
 use crate::load::Attempt;
 use crate::nemesis::{Injection, Kind};
 use crate::status::HistoryEntry;
-
-/// Time for a thawed guard to kill PostgreSQL.
-const KILL_GRACE: Duration = Duration::from_secs(1);
-/// Time for a running sidecar to fence a manually promoted server.
-const FENCE_GRACE: Duration = Duration::from_secs(3);
 
 /// Describes at most one late acknowledgement per freeze. The times of `attempts` are relative to
 /// `origin`.
@@ -87,41 +81,6 @@ fn earlier_ack_on_newer_timeline<'a>(
             && other.timeline.is_some_and(|later| later > timeline)
             && other.ended < row.ended
     })
-}
-
-/// Returns the periods that no guarantee covers (P1). A frozen guard kills nothing before it is
-/// thawed, and a sidecar that is frozen or down does not fence before it runs again.
-pub(super) fn exemptions(injections: &Injections, origin: Instant) -> Vec<Exemption> {
-    let now = Instant::now();
-    let ended = |injection: &Injection| injection.healed_at.unwrap_or(now);
-    let mut exemptions = Vec::new();
-    for injection in injections {
-        let promoted = match injection.entry.kind {
-            Kind::GuardFrozen | Kind::NodeFrozen | Kind::AllFrozen => false,
-            Kind::PromotedByHand => true,
-            // If another fault got PostgreSQL suspended, this SIGCONT lets it run until the guard
-            // kills it.
-            Kind::PostgresFrozen | Kind::PostmasterFrozen if injections.len() > 1 => false,
-            // A kind that is missing here is held to every guarantee, so the omission will show.
-            _ => continue,
-        };
-        for victim in &injection.victims {
-            let until = if promoted {
-                let on_it = injections
-                    .iter()
-                    .filter(|other| other.victims.contains(victim));
-                on_it.map(ended).max().unwrap_or(now) + FENCE_GRACE
-            } else {
-                ended(injection) + KILL_GRACE
-            };
-            exemptions.push(Exemption {
-                member: victim.clone(),
-                from: injection.injected_at.saturating_duration_since(origin),
-                until: until.saturating_duration_since(origin),
-            });
-        }
-    }
-    exemptions
 }
 
 #[cfg(test)]
@@ -196,32 +155,5 @@ mod tests {
         }
         // The frozen member only forwarded the response.
         assert_eq!(late(waited(), &[(Kind::NodeFrozen, "n3", 995, 6_000)]), 0);
-    }
-
-    #[test]
-    fn a_manual_promotion_is_exempt_until_the_sidecar_runs_again() {
-        let origin = Instant::now();
-        let injection = |kind, victim, injected, ended| {
-            Injection::example(kind, victim, origin, injected, ended)
-        };
-        let injections = vec![
-            injection(Kind::SidecarFrozen, "n1", 500, 4_000),
-            injection(Kind::SidecarKilled, "n2", 500, 9_000),
-            injection(Kind::PromotedByHand, "n1", 1_000, 1_001),
-        ];
-        let exemption = |member: &str, from, until| Exemption {
-            member: member.to_owned(),
-            from: Duration::from_millis(from),
-            until: Duration::from_millis(until),
-        };
-        assert_eq!(
-            exemptions(&injections, origin),
-            [exemption("n1", 1_000, 7_000)]
-        );
-        let injections = vec![injection(Kind::GuardFrozen, "n3", 100, 2_000)];
-        assert_eq!(
-            exemptions(&injections, origin),
-            [exemption("n3", 100, 3_000)]
-        );
     }
 }

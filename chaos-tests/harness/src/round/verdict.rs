@@ -84,11 +84,6 @@ pub struct Outcome {
     pub unjudged: Vec<String>,
     /// Writes of the sampler that were acknowledged.
     pub samples: usize,
-    /// Direct samples that no guarantee covers, because the guard was frozen or the server was
-    /// promoted manually.
-    pub excused: usize,
-    /// Descriptions of what would be violations if the exempt samples counted.
-    pub uncovered: Vec<String>,
     /// From the end of the last fault to all members streaming, in milliseconds.
     pub converged_ms: u64,
 }

@@ -17,12 +17,12 @@ pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_sample (\
      via text, \
      started timestamptz DEFAULT pg_postmaster_start_time(), \
      address inet DEFAULT inet_server_addr(), \
-     port int DEFAULT inet_server_port(), \
+     port text DEFAULT current_setting('port'), \
      timeline text DEFAULT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), \
      epoch bigint)";
 const INSERT: &str = "INSERT INTO pgha_sample (via, epoch) VALUES ($1, $2) RETURNING \
      (extract(epoch FROM started) * 1000000)::bigint, host(address) || ':' || port, timeline";
-const ADDRESS: &str = "SELECT host(inet_server_addr()) || ':' || inet_server_port()";
+const ADDRESS: &str = "SELECT host(inet_server_addr()) || ':' || current_setting('port')";
 /// Finds epochs with rows from more than one server, or from a server that restarted.
 const TWO_STARTS: &str = "SELECT format('epoch %s: %s', epoch, string_agg(DISTINCT \
      format('%s:%s started %s', host(address), port, started), ' and ')) FROM pgha_sample \

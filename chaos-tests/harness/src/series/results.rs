@@ -162,7 +162,7 @@ fn switchovers(outcome: &Outcome) -> String {
 pub fn describe(outcome: &Outcome) -> String {
     let mut text = format!(
         "{} changes of primary ({} demanded){}, gap {} ms, {} acknowledged, {} + {} lost, {} unknown kept, {} reads, {} \
-         operations on registers ({} left out), {} samples ({} excused, {} in a known epoch), {}, {}together \
+         operations on registers ({} left out), {} samples ({} in a known epoch), {}, {}together \
          after {} ms",
         outcome.failovers,
         outcome.demanded,
@@ -176,22 +176,16 @@ pub fn describe(outcome: &Outcome) -> String {
         outcome.operations,
         outcome.left_out,
         outcome.samples,
-        outcome.excused,
         outcome.evidence.in_epoch,
         describe_sampling(&outcome.lanes),
         switchovers(outcome),
         outcome.converged_ms
     );
-    let uncovered = outcome
-        .uncovered
-        .iter()
-        .map(|what| format!("covered by no promise: {what}"));
     let lines = outcome
         .wrong
         .iter()
         .cloned()
-        .chain(outcome.inconclusive_reasons())
-        .chain(uncovered);
+        .chain(outcome.inconclusive_reasons());
     for line in lines.take(10) {
         text.push_str("\n    ");
         text.push_str(&line);

@@ -325,6 +325,14 @@ impl World {
     pub(crate) fn stall_crash_recovery(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
+            // With WAL that no replica has, the election prefers a restart.
+            let (origin, n) = (self.fresh_id(), &mut self.nodes[primary]);
+            if n.is_writable()
+                && let Some(data) = &mut n.disk.data
+            {
+                data.insert(64, data.timeline(), RecordKind::Background, origin);
+                data.flush_to(data.end());
+            }
             self.stall_data_disk_for(primary, 130_000, 190_000);
             self.nodes[primary].health.test_pending_since = None;
             self.signal(primary, StopMode::Kill, "killed by somebody");

@@ -110,20 +110,18 @@ pub(super) async fn await_switchover(
     }
 }
 
-/// Runs `pg_ctl promote` without pgha's knowledge, and waits until the server accepts writes or has
-/// been fenced.
+/// Runs `pg_ctl promote` without pgha's knowledge, and waits until the server has left recovery or
+/// exited. It answers no client after that.
 pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<ActiveFault> {
     let postmaster = cluster
         .member(victim)?
         .processes_of(Component::Postmaster)?;
     manual::pg_ctl(cluster, victim, &["promote"])?;
-    let direct = cluster.direct(victim)?;
-    let sql = "SELECT pg_is_in_recovery()";
+    let data = cluster.member(victim)?.postgres_directory();
     wait::until("a server promoted by hand", PROMOTE_TIMEOUT, || async {
-        if postmaster.iter().any(Process::is_running) {
-            let recovers: bool = direct.value(sql).await?;
-            anyhow::ensure!(!recovers, "it is in recovery");
-        }
+        let is_running = postmaster.iter().any(Process::is_running);
+        let is_standby = data.join("standby.signal").exists();
+        anyhow::ensure!(!(is_running && is_standby), "it is in recovery");
         Ok(())
     })
     .await?;
