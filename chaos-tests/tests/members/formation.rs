@@ -9,8 +9,7 @@ use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::helpers::{
-    assert_prints, path_string, set, status_of, until_converged, until_prints,
-    until_rows,
+    assert_prints, path_string, set, status_of, until_converged, until_prints, until_rows,
 };
 
 /// How long to wait before asserting that nothing happened.

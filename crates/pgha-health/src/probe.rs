@@ -48,7 +48,10 @@ pub async fn probe_local(
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
     let applications = match monitor.gate.is_open() {
-        true => sql::drill::applications(&session, request.lasting, STATEMENT_TIMEOUT).await?,
+        true => {
+            let members = &monitor.node.config.postgres.replication_user;
+            sql::drill::applications(&session, members, request.lasting, STATEMENT_TIMEOUT).await?
+        }
         false => Vec::new(),
     };
     let log = server.log_path();

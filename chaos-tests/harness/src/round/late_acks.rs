@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::Injections;
 use crate::load::Attempt;
-use crate::nemesis::{Injection, Kind};
+use crate::nemesis::Injection;
 use crate::status::HistoryEntry;
 
 /// Describes at most one late acknowledgement per freeze. The times of `attempts` are relative to
@@ -87,6 +87,7 @@ fn earlier_ack_on_newer_timeline<'a>(
 mod tests {
     use super::*;
     use crate::load::Outcome;
+    use crate::nemesis::Kind;
 
     fn row(timeline: u32, sent_ms: u64, ended_ms: u64) -> Attempt {
         Attempt {

@@ -66,26 +66,31 @@ async fn a_commit_counts_once_the_synchronous_replica_has_it() -> anyhow::Result
         reader.run("SET ROLE client").await?;
         writer.run("SET synchronous_commit = off").await?;
         let token: String = writer.value("SELECT pgha_commits.token()").await?;
-        ensure!(reader.value::<String>(&status(&token)).await? == "not known");
+        let assert_not_known = async |token: &str, rows: i64| {
+            let visible =
+                format!("SELECT count(*) FROM pgha_commits.ring WHERE '{token}' LIKE '%' || token");
+            for begin in ["", "BEGIN", "BEGIN ISOLATION LEVEL SERIALIZABLE"] {
+                reader.run(begin).await?;
+                let answer: String = reader.value(&status(token)).await?;
+                ensure!(answer == "not known", "{owner}, {begin}: {answer}");
+                reader.run("ROLLBACK").await?;
+            }
+            ensure!(port.value::<i64>(&visible).await? == rows);
+            Ok(())
+        };
+        assert_not_known(&token, 1).await?;
 
         writer.run("RESET synchronous_commit; BEGIN").await?;
         let token: String = writer.value("SELECT pgha_commits.token()").await?;
         let interrupt = format!(
             "SELECT count(pg_{interrupt}_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'"
         );
-        let (_, interrupted) =
-            tokio::join!(writer.run("COMMIT"), until_value(&port, &interrupt, &1_i64));
-        interrupted?;
-        let visible =
-            format!("SELECT count(*) FROM pgha_commits.ring WHERE '{token}' LIKE '%' || token");
-        until_value(&port, &visible, &1_i64).await?;
-        for begin in ["", "BEGIN", "BEGIN ISOLATION LEVEL SERIALIZABLE"] {
-            reader.run(begin).await?;
-            let answer: String = reader.value(&status(&token)).await?;
-            ensure!(answer == "not known", "{owner}, {begin}: {answer}");
-            reader.run("ROLLBACK").await?;
-        }
-        signal_senders(&port, "CONT").await?;
+        let while_it_waits = async {
+            until_value(&port, &interrupt, &1_i64).await?;
+            assert_not_known(&token, 0).await?;
+            signal_senders(&port, "CONT").await
+        };
+        tokio::join!(writer.run("COMMIT"), while_it_waits).1?;
         until_value(&port, &status(&token), "committed").await?;
     }
     cluster.finish();

@@ -11,21 +11,21 @@ use pgha_postgres::session::{Session, SessionError};
 
 const APPLICATIONS_MAX: usize = 10_000;
 
-/// Lists the applications with proxied sessions on this primary. The pooler is excluded, as it
-/// connects on demand. Optionally skips sessions younger than one second.
+/// Lists the applications with TCP sessions on this primary. The members are excluded, and so is the
+/// pooler, as it connects on demand. Optionally skips sessions younger than one second.
 pub async fn applications(
     session: &Session,
+    replication_user: &str,
     skip_recent: bool,
     limit: Duration,
 ) -> Result<Vec<Application>, SessionError> {
-    session.ensure_clients_function(limit).await?;
     let sql = format!(
-        "SELECT application_name AS name, usename, host(c.client_addr) AS host, count(*) AS sessions, \
+        "SELECT application_name AS name, usename, host(client_addr) AS host, count(*) AS sessions, \
          bool_and(state = 'idle' AND state_change < now() - interval '1 min') AS was_idle \
-         FROM pg_stat_activity a JOIN pgha.clients() c USING (pid) \
-         WHERE (a.client_addr, a.client_port) <> (c.client_addr, c.client_port) AND c.client_addr <> '{POOLED}' \
-         AND usename IS NOT NULL AND NOT ({skip_recent} AND backend_start > now() - interval '1 s') \
-         GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {APPLICATIONS_MAX}"
+         FROM pg_stat_activity WHERE client_addr <> '{POOLED}' AND usename <> {} \
+         AND NOT ({skip_recent} AND backend_start > now() - interval '1 s') \
+         GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {APPLICATIONS_MAX}",
+        quote_literal(replication_user)?
     );
     let rows = session.rows(&sql, limit).await?;
     let applications = rows.iter().map(|row| {

@@ -135,7 +135,12 @@ fn names_round_trip_through_authentication_files() {
             assert_eq!(texts_of(&client, rules).await, wanted, "{options:?}");
             let [direct, _] = node.layout.direct_hba_files();
             std::fs::copy(direct, node.layout.hba_file()).unwrap();
-            let users = [SIDECAR_ROLE, replication_user, replication_user, replication_user];
+            let users = [
+                SIDECAR_ROLE,
+                replication_user,
+                replication_user,
+                replication_user,
+            ];
             let wanted = users.map(|user| format!("host {user}"));
             assert_eq!(texts_of(&client, rules).await, wanted, "{options:?}");
             if installation().version.major >= 15 {
