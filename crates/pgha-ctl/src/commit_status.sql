@@ -83,7 +83,7 @@ BEGIN
     ELSIF standbys = '' THEN
         RETURN 'committed';
     END IF;
-    -- A cancelled or terminated wait makes a commit visible before the synchronous standbys have it.
+    -- A commit that did not wait, or that crash recovery replayed, is visible before the synchronous standbys have it.
     flushed := pg_current_wal_flush_lsn();
     FOR attempt IN 1..45 LOOP
         PERFORM pg_stat_clear_snapshot();

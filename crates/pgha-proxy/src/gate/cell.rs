@@ -75,7 +75,7 @@ impl GateCell {
         self.term
     }
 
-    /// What the backend of a session is told.
+    /// The kind of client and its term, as sent to the backend.
     pub(crate) const fn client(&self) -> Client {
         match self.is_read_only {
             true => Client::Reader { term: self.term },

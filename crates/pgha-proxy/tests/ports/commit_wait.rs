@@ -166,9 +166,10 @@ async fn a_subscription_worker_keeps_waiting_and_can_be_stopped_otherwise() {
     }
     let first = wait_for_row(&other, worker).await;
     set_standbys(&other, "absent").await;
-    // The worker reloads between transactions, and the checkpointer before its next checkpoint.
-    value(&other, "CHECKPOINT").await.unwrap();
-    sleep(DELIVERY_DELAY).await;
+    // Commits wait once the checkpointer has reloaded, which it does before its next checkpoint.
+    // The postmaster has signaled it by the time that it accepts another login.
+    wait_for_row(&other, "SHOW synchronous_standby_names").await;
+    value(&postgres.local().await, "CHECKPOINT").await.unwrap();
     value(&source, commit).await.unwrap();
     interrupt(&other, 1).await;
 
