@@ -30,7 +30,10 @@ async fn a_client_of_another_member_reaches_the_primary_through_its_gate() {
     let (primary, other, server) = Rig::pair().await;
     let mut client = Client::login(other.read_write).await;
     assert_eq!(client.query("hello").await, "hello");
-    assert_eq!(primary.count(|stats| &stats.sessions_now), 1);
+    // The backend answers its client without waiting for the port.
+    primary
+        .wait_for_count("the session", 1, |stats| &stats.sessions_now)
+        .await;
     assert_eq!(primary.count(|stats| &stats.forwarded_in_total), 1);
     assert_eq!(other.count(|stats| &stats.forwarded_out_total), 1);
     primary.clock.jump_to(120_000);

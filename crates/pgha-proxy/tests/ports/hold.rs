@@ -62,7 +62,8 @@ async fn nothing_is_answered_while_held_and_then_the_server_answers() {
     client.expect_login().await;
     assert_eq!(client.query("hello").await, "hello");
     rig.wait_for_held(0).await;
-    assert_eq!(rig.count(|stats| &stats.sessions_now), 1);
+    rig.wait_for_count("the session", 1, |stats| &stats.sessions_now)
+        .await;
     rig.stop().await;
 }
 

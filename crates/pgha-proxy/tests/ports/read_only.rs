@@ -120,7 +120,11 @@ async fn without_a_replica_the_primary_reads_through_its_gate() {
         let mut client = Client::login(rig.read_only).await;
         assert_eq!(client.query("read").await, "read");
     }
-    assert_eq!(primary.count(|stats| &stats.forwarded_in_total), 1);
+    primary
+        .wait_for_count("the forwarded session", 1, |stats| {
+            &stats.forwarded_in_total
+        })
+        .await;
     primary
         .wait_for_count("two sessions", 2, |stats| &stats.sessions_total)
         .await;
