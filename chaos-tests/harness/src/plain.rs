@@ -57,6 +57,26 @@ pub fn binaries() -> anyhow::Result<PathBuf> {
         .context("no initdb: run scripts/install.sh")
 }
 
+/// Creates a directory of binaries whose `postgres` is a script that first runs `commands`.
+pub fn wrap_postgres(directory: &Path, commands: &str) -> anyhow::Result<()> {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    std::fs::create_dir(directory)?;
+    let real = binaries()?;
+    for entry in std::fs::read_dir(&real)?.flatten() {
+        if entry.file_name() != "postgres" {
+            symlink(entry.path(), directory.join(entry.file_name()))?;
+        }
+    }
+    let path = directory.join("postgres");
+    let real = real.display();
+    std::fs::write(
+        &path,
+        format!("#!/bin/sh\n{commands}\nexec {real}/postgres \"$@\"\n"),
+    )?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
+    Ok(())
+}
+
 /// Returns the output of `postgres --version`.
 pub fn version() -> anyhow::Result<String> {
     process::run_ok(Command::new(binaries()?.join("postgres")).arg("--version"))

@@ -5,11 +5,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::chown;
 use std::path::Path;
 
-use pgha_harness::plain;
-use pgha_harness::skip;
 use pgha_harness::startup_failure::StoppedReplica;
+use pgha_harness::{plain, skip};
 
-use crate::helpers::{others, path_string};
+use crate::helpers::{TIMEOUT, others, path_string};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_starts_do_no_harm() -> anyhow::Result<()> {
@@ -18,6 +17,7 @@ async fn refused_starts_do_no_harm() -> anyhow::Result<()> {
     an_unusable_data_directory_is_refused(&fixture).await?;
     postgresql_is_missing_or_incomplete(&fixture).await?;
     another_sidecar_has_the_directory(&mut fixture).await?;
+    postgresql_drops_the_library(&mut fixture).await?;
     fixture.assert_rejoins().await
 }
 
@@ -121,6 +121,26 @@ async fn postgresql_is_missing_or_incomplete(fixture: &StoppedReplica) -> anyhow
         .assert_refused(1, &[("--pg-bin-dir", "/nowhere")], &words)
         .await?;
     Ok(())
+}
+
+/// The wrapper passes the check before the start, so only the test login can detect it.
+async fn postgresql_drops_the_library(fixture: &mut StoppedReplica) -> anyhow::Result<()> {
+    let (cluster, name) = (&mut fixture.cluster, &fixture.name);
+    let binaries = cluster.scratch.path().join("wrapped");
+    plain::wrap_postgres(&binaries, r#"[ "$1" = --version ] || unset LD_PRELOAD"#)?;
+    let member = cluster.member_mut(name)?;
+    let flags = member.flags.clone();
+    member.set_flag("--pg-bin-dir", &path_string(&binaries));
+    member.start()?;
+    let words = ["PostgreSQL cannot be fenced", "a test login", "LD_PRELOAD"];
+    cluster
+        .wait_for_member_state(name, ("failed", "start_failed"), &words)
+        .await?;
+    assert!(cluster.direct(name)?.run("SELECT 1").await.is_err());
+    let member = cluster.member_mut(name)?;
+    member.stop(TIMEOUT).await?;
+    member.flags = flags;
+    fixture.assert_cluster_unaffected().await
 }
 
 /// A second sidecar must neither start nor mistake the first one's PostgreSQL for a leftover.

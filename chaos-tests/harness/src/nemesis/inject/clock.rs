@@ -2,7 +2,7 @@
 //!
 //! Only the wall clock, which decides nothing; for the clock that leases go by see `rate`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
@@ -78,34 +78,13 @@ pub(super) fn start_with(
     environment: Vec<(String, String)>,
 ) -> anyhow::Result<()> {
     let bin_dir = cluster.scratch.path().join(format!("{name}-programs"));
-    wrap_postgres(&bin_dir, &environment)?;
+    // The guard starts PostgreSQL with its own environment. This appends to its `LD_PRELOAD`.
+    let export = |(name, value): &_| format!("export {name}=\"${{{name}:+${name} }}{value}\"\n");
+    plain::wrap_postgres(&bin_dir, &String::from_iter(environment.iter().map(export)))?;
     let member = cluster.member_mut(name)?;
     member.environment = environment;
     member.set_flag("--pg-bin-dir", &bin_dir.display().to_string());
     member.start()
-}
-
-/// The guard starts PostgreSQL with its own environment, so a wrapper script adds the clock
-/// variables. The other binaries are unchanged.
-fn wrap_postgres(directory: &Path, environment: &[(String, String)]) -> anyhow::Result<()> {
-    use std::os::unix::fs::{PermissionsExt, symlink};
-    std::fs::create_dir(directory)?;
-    let real = plain::binaries()?;
-    for entry in std::fs::read_dir(&real)?.flatten() {
-        if entry.file_name() != "postgres" {
-            symlink(entry.path(), directory.join(entry.file_name()))?;
-        }
-    }
-    let mut script = "#!/bin/sh\n".to_owned();
-    for (name, value) in environment {
-        // This appends to pgha's own `LD_PRELOAD`.
-        script.push_str(&format!("export {name}=\"${{{name}:+${name} }}{value}\"\n"));
-    }
-    script.push_str(&format!("exec {}/postgres \"$@\"\n", real.display()));
-    let path = directory.join("postgres");
-    std::fs::write(&path, script)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
-    Ok(())
 }
 
 /// Skews a member's clock.
