@@ -5,6 +5,7 @@
 #   docker stack deploy --compose-file stack.yaml db
 #
 #   NODE:5432    always routes to the primary, on every node
+#   NODE:8432    reaches the primary directly, for the strings that `pgha-ctl dsn` prints
 #   NODE:7432    balances reads across the replicas
 #
 # All settings: docs/install-container.md
@@ -42,6 +43,7 @@ services:
     ports:
       - {target: 5432, published: 5432, mode: host}
       - {target: 7432, published: 7432, mode: host}
+      - {target: 8432, published: 8432, mode: host}
     deploy:
       mode: global
       endpoint_mode: dnsrr
