@@ -1,7 +1,6 @@
 //! Verifies that a primary with direct PostgreSQL sessions is fenced in time to prevent
-//! split brain. A watch on `/proc` checks that all its processes are gone before the lease is
-//! released, and that they are gone or suspended, and write nothing more, once another member is
-//! promoted.
+//! split brain. A watch on `/proc` checks that all its processes are gone or stopped, and write
+//! nothing more, once the lease is released or another member is promoted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -203,13 +202,8 @@ impl LoadedPrimary {
         let seen = self.watch.stop()?;
         drop(self.procedure);
         anyhow::ensure!(
-            seen.alive_after_release.is_empty(),
-            "alive after the release: {:?}",
-            seen.alive_after_release
-        );
-        anyhow::ensure!(
             seen.unfenced.is_empty(),
-            "ran or wrote after the promotion: {:?}",
+            "ran or wrote after the release or the promotion: {:?}",
             seen.unfenced
         );
         seen.empty_at.context("the tree was never empty")?;
@@ -264,11 +258,9 @@ pub struct FencingObservations {
     pub empty_at: Option<SystemTime>,
     /// The first poll that found evidence of the release or of the next primary.
     pub released_at: Option<SystemTime>,
-    /// Processes of the tree that were alive after the release was detected.
-    pub alive_after_release: Vec<Process>,
-    /// Processes of the tree that ran or wrote after a promotion was detected.
+    /// Processes of the tree that ran or wrote after that evidence was found.
     pub unfenced: Vec<Process>,
-    /// Bytes that each process had written when the promotion was found.
+    /// Bytes that each process had written by then.
     written: BTreeMap<i32, u64>,
 }
 
@@ -283,14 +275,14 @@ pub struct FailoverIndicators {
     pub promotions: Vec<PathBuf>,
 }
 
-/// Checks the indicators before the tree, so a process found alive certainly outlived the release,
+/// Checks the indicators before the tree, so a process found running certainly outlived the release,
 /// even if the watch is delayed.
 fn poll(tree: &[Process], signs: &FailoverIndicators, seen: &mut FencingObservations) {
     if seen.released_at.is_some() && seen.empty_at.is_some() {
         return;
     }
-    let (is_released, is_promoted) = (signs.is_released(), signs.is_promoted());
-    if is_released || is_promoted {
+    let is_over = signs.is_released() || signs.is_promoted();
+    if is_over {
         seen.released_at.get_or_insert_with(SystemTime::now);
     }
     if seen.empty_at.is_some() {
@@ -300,9 +292,7 @@ fn poll(tree: &[Process], signs: &FailoverIndicators, seen: &mut FencingObservat
     alive.retain(Process::has_memory);
     if alive.is_empty() {
         seen.empty_at = Some(SystemTime::now());
-    } else if is_released {
-        seen.alive_after_release = alive;
-    } else if is_promoted {
+    } else if is_over {
         alive.retain(|process| {
             let written = process.written_bytes();
             written > *seen.written.entry(process.pid).or_insert(written) || process.can_run()
@@ -369,7 +359,7 @@ mod tests {
         let mut seen = FencingObservations::default();
         suspend();
         poll(&tree, &signs, &mut seen);
-        assert!(seen.unfenced.is_empty() && seen.alive_after_release.is_empty());
+        assert!(seen.unfenced.is_empty());
         // The process runs only between two polls.
         let before = tree[0].written_bytes();
         process::signal(pid, Signal::SIGCONT);

@@ -32,8 +32,7 @@ pub enum Mutant {
     TailHidden,
     /// The holder needs only its own grant.
     QuorumOfOne,
-    /// The lease is released when the stop command is sent, not when all PostgreSQL processes have
-    /// exited.
+    /// The lease is released when the stop command is sent, while PostgreSQL still runs.
     ReleasedEarly,
     /// Bytes that waited in a frozen backend leave without another check of the gate.
     GateUncheckedAfterResume,
@@ -41,6 +40,8 @@ pub enum Mutant {
     DirectUnchecked,
     /// The guard kills only the postmaster and assumes that the tree is empty.
     PostmasterOnly,
+    /// The data directory counts as free once the processes of a crashed primary are stopped.
+    ExitNotAwaited,
     /// The number of a timeline that never opened is assigned again.
     TimelineReused,
     /// A promotion uses the timeline that PostgreSQL picks instead of the assigned one.
@@ -117,7 +118,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -133,6 +134,7 @@ impl Mutant {
         Self::ReleasedEarly,
         Self::GateUncheckedAfterResume,
         Self::PostmasterOnly,
+        Self::ExitNotAwaited,
         Self::TimelineReused,
         Self::TimelineUnassigned,
         Self::OldIdVotes,
@@ -292,7 +294,8 @@ impl Mutant {
             Self::HandPromotionUnseen | Self::ForkIdsBelieved => &["P7 "],
             // Applications may read diverged data on the standby before it attaches.
             Self::AttachedUncompared => &["P7 ", "P12 "],
-            Self::MarkerUnseen => &["P8 "],
+            Self::MarkerUnseen => &["P8 marker"],
+            Self::ExitNotAwaited => &["P8 in use"],
             Self::ReadUncompared | Self::OldTakenForNew => &["P12 "],
             Self::CopyMovedAhead => &["skips changes"],
             Self::ClocksRunAway => &["P5 ", "P3 bound"],

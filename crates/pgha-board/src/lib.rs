@@ -33,6 +33,8 @@ pub struct Board {
     reserve: [AtomicU64; 2],
     /// The process id of the sidecar.
     pub sidecar: AtomicU32,
+    /// The process id of the guard.
+    pub guard: AtomicU32,
     /// A futex that rises after each change. Held backends wait on it.
     pub changes: AtomicU32,
 }

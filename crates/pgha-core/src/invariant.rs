@@ -206,6 +206,14 @@ pub enum Violation {
         /// The member.
         member: MemberName,
     },
+    /// P8.
+    #[error("P8 in use: {member} {does} while processes of a crashed PostgreSQL are left")]
+    DataInUse {
+        /// The member.
+        member: MemberName,
+        /// What it does with its data.
+        does: &'static str,
+    },
     /// P10.
     #[error("P10 wait: {what}, for {waited:?}; the limit is {most:?}")]
     EndlessWait {

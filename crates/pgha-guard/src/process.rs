@@ -29,11 +29,8 @@ pub(crate) struct Stat {
     flags: u64,
     /// The number of threads in the process.
     pub(crate) threads: Option<u32>,
-    mapped_bytes: Option<u64>,
     /// Bit mask of the signals pending for this thread.
     pub(crate) pending_signals: u64,
-    /// The status that waitpid(2) will return, once the process is dead.
-    pub(crate) exit_status: Option<i32>,
 }
 
 impl Stat {
@@ -93,12 +90,10 @@ pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
             .and_then(|flags| flags.parse().ok())
             .unwrap_or(0),
         threads: fields.nth(10).and_then(|count| count.parse().ok()),
-        mapped_bytes: fields.nth(2).and_then(|bytes| bytes.parse().ok()),
         pending_signals: fields
-            .nth(7)
+            .nth(10)
             .and_then(|bits| bits.parse().ok())
             .unwrap_or(0),
-        exit_status: fields.nth(20).and_then(|status| status.parse().ok()),
     })
 }
 
@@ -135,36 +130,8 @@ pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
     Ok(children)
 }
 
-/// Whether no descendant of this subreaper can run code any more, though the kernel may still be
-/// freeing their memory. False in any doubt.
-pub(crate) fn descendants_are_exiting() -> bool {
-    let own = || children(std::process::id()).ok();
-    // A search of `/proc` may miss the processes of other accounts.
-    let Some(before) = kernel_lists_children().then(own).flatten() else {
-        return false;
-    };
-    let mut unseen = before.clone();
-    while let Some(pid) = unseen.pop() {
-        // Check before listing children: only an exiting process cannot fork any more.
-        match is_exiting(pid).then(|| children(pid)) {
-            Some(Ok(more)) => unseen.extend(more),
-            Some(Err(_)) | None => return false,
-        }
-    }
-    // The walk misses a process whose parent exits meanwhile, but that process then becomes our
-    // child.
-    own() == Some(before)
-}
-
-/// Whether the process is exiting and has released its address space.
-fn is_exiting(pid: u32) -> bool {
-    // `stat` describes the first thread, which may exit before the others.
-    stat(pid).is_some_and(|stat| stat.is_exiting() && stat.mapped_bytes == Some(0))
-        && fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() == 1)
-}
-
 /// `/proc/PID/task/TID/children` needs `CONFIG_PROC_CHILDREN`.
-fn kernel_lists_children() -> bool {
+pub(crate) fn kernel_lists_children() -> bool {
     static LISTS: OnceLock<bool> = OnceLock::new();
     *LISTS.get_or_init(|| Path::new("/proc/thread-self/children").exists())
 }
@@ -309,10 +276,7 @@ mod tests {
     fn parses_names_with_spaces_and_parentheses() {
         let line = "7 (a) b (c)) S 3 7 9 0 -1 4194304 91 0 0 0 0 0 0 0 20 0 1 0 3512 2990080 222";
         let stat = parse_stat(line).expect("well formed");
-        assert_eq!(
-            (stat.flags, stat.mapped_bytes),
-            (4_194_304, Some(2_990_080))
-        );
+        assert_eq!((stat.flags, stat.threads), (4_194_304, Some(1)));
         assert_eq!((stat.name.as_str(), stat.state), ("a) b (c)", 'S'));
         assert_eq!((stat.parent, stat.session), (3, 9));
     }
@@ -330,25 +294,6 @@ mod tests {
             children(child.id()).expect("gone is no error"),
             Vec::<u32>::new()
         );
-    }
-
-    #[test]
-    fn a_process_whose_first_thread_has_ended_is_not_exiting() {
-        let program = "import ctypes, threading, time\n\
-                       threading.Thread(target=time.sleep, args=[60]).start()\n\
-                       ctypes.CDLL(None).pthread_exit(0)";
-        let mut child = Command::new("python3")
-            .args(["-c", program])
-            .spawn()
-            .unwrap();
-        while !stat(child.id()).unwrap().is_dead() {
-            thread::sleep(POLL_INTERVAL);
-        }
-        assert!(!is_exiting(child.id()));
-        child.kill().unwrap();
-        PidFd::descriptor(child.id()).unwrap().await_exit();
-        assert!(is_exiting(child.id()));
-        child.wait().unwrap();
     }
 
     #[test]

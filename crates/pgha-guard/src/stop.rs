@@ -115,6 +115,25 @@ mod tests {
     }
 
     #[test]
+    fn a_process_whose_first_thread_has_ended_can_still_run() {
+        let program = "import ctypes, threading, time\n\
+                       threading.Thread(target=time.sleep, args=[60]).start()\n\
+                       ctypes.CDLL(None).pthread_exit(0)";
+        let mut child = std::process::Command::new("python3")
+            .args(["-c", program])
+            .spawn()
+            .unwrap();
+        while !process::stat(child.id()).unwrap().is_dead() {
+            std::thread::sleep(std::time::Duration::from_millis(2));
+        }
+        assert_eq!(activity(child.id()), Activity::Running);
+        child.kill().unwrap();
+        process::PidFd::open(child.id()).unwrap().await_exit();
+        assert_eq!(activity(child.id()), Activity::Stopped);
+        child.wait().unwrap();
+    }
+
+    #[test]
     fn a_process_cannot_run_once_the_signal_is_sent() {
         let mut child = std::process::Command::new("sleep")
             .arg("60")

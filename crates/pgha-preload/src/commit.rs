@@ -11,6 +11,7 @@ use core::ffi::{CStr, c_int, c_void};
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
 use core::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize};
 
+use crate::crash;
 use crate::postgres::{Postgres, UtilityHook};
 use crate::shared::{Active, active};
 use crate::sys::{self, EpollEvent, Global, SigAction, real};
@@ -192,22 +193,33 @@ pub unsafe extern "C" fn epoll_wait(
 ) -> c_int {
     const EPOLLHUP: u32 = 0x10;
     // SAFETY: the arguments are the caller's.
-    let wait = |timeout| unsafe { real::epoll_wait(set, events, max, timeout) };
-    let Some(Active { pg, shared, .. }) = active().filter(|it| must_hide(it.pg)) else {
-        return wait(timeout);
+    let real_wait = |timeout| unsafe { real::epoll_wait(set, events, max, timeout) };
+    let Some(active @ Active { pg, shared, .. }) = active().filter(|it| it.pg.has_slot()) else {
+        return real_wait(timeout);
     };
+    // Also returns whether the postmaster has died.
+    let wait = |timeout| {
+        let ready = real_wait(timeout);
+        // SAFETY: the call has filled the first event.
+        let has_hung_up = ready > 0 && unsafe { *events }.events & EPOLLHUP != 0;
+        let is_orphaned = has_hung_up && !(pg.PostmasterIsAliveInternal)();
+        if is_orphaned {
+            crash::wait_for_guard(active);
+        }
+        (ready, is_orphaned)
+    };
+    if !must_hide(pg) {
+        return wait(timeout).0;
+    }
     if !IS_COMMITTING.load(SeqCst) && pg.InterruptHoldoffCount.load(Relaxed) == 0 {
         IS_INTERRUPTIBLE.store(true, SeqCst);
         restore(pg);
-        let ready = wait(timeout);
+        let (ready, _) = wait(timeout);
         IS_INTERRUPTIBLE.store(false, SeqCst);
         return ready;
     }
     let polls = HIDDEN_DIE.load(SeqCst) && !(0..=SHUTDOWN_POLL_MS).contains(&timeout);
-    let ready = wait(if polls { SHUTDOWN_POLL_MS } else { timeout });
-    // SAFETY: the call has filled the first event.
-    let has_hung_up = ready > 0 && unsafe { *events }.events & EPOLLHUP != 0;
-    let is_orphaned = has_hung_up && !(pg.PostmasterIsAliveInternal)();
+    let (ready, is_orphaned) = wait(if polls { SHUTDOWN_POLL_MS } else { timeout });
     let since = shared.stopping_since.load(SeqCst);
     let is_overdue = polls && ready == 0 && since != 0 && sys::now() >= since + SHUTDOWN_GRACE;
     if is_orphaned || is_overdue {

@@ -14,6 +14,7 @@ use crate::shared::{Active, active};
 use crate::sys::{self, Global, Path, real};
 
 const NONE: c_int = -1;
+const SHUT_RDWR: c_int = 2;
 /// A held call fails with `EAGAIN` after this time, so that PostgreSQL serves its interrupts.
 const HOLD_INTERVAL: u64 = 100 * sys::MILLISECOND;
 
@@ -65,6 +66,16 @@ pub(crate) fn forget(fd: c_int) {
         }
         begin(NONE, Client::Direct, NONE, Stage::Ended);
     }
+}
+
+pub(crate) fn has_client() -> bool {
+    SOCKET.load(Ordering::Relaxed) != NONE
+}
+
+/// Closes the connection as the exit of the process would.
+pub(crate) fn disconnect() {
+    STAGE.set(Stage::Ended);
+    sys::shutdown(SOCKET.load(Ordering::Relaxed), SHUT_RDWR);
 }
 
 #[inline]
@@ -171,7 +182,6 @@ fn verdict(Active { pg, board, shared }: Active) -> Verdict {
 
 /// Resets the connection, which also discards what the kernel has not sent yet.
 fn end(fd: c_int) -> isize {
-    const SHUT_RDWR: c_int = 2;
     STAGE.set(Stage::Ended);
     let unspecified = [0_u8; 16];
     // SAFETY: the address has the stated size.

@@ -6,6 +6,7 @@
 //! | [`listener`] | The postmaster accepts the sockets that the port hands over |
 //! | [`connection`] | A backend checks the gate before each `send` and `recv` |
 //! | [`commit`] | No signal ends a commit's wait for a standby |
+//! | [`crash`] | After a crash, backends do not all exit at once |
 //! | [`reserve`] | Tables do not grow into the disk reserve |
 //!
 //! One file serves PostgreSQL 13 to 19, with glibc and musl. It therefore depends on no layout of a
@@ -23,6 +24,7 @@
 
 pub mod commit;
 pub mod connection;
+pub mod crash;
 pub mod listener;
 mod postgres;
 pub mod reserve;

@@ -1,7 +1,7 @@
 //! Shared memory. The postmaster maps it, and its children inherit it.
 
 use core::ffi::c_int;
-use core::sync::atomic::{AtomicBool, AtomicU64};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use pgha_board::Board;
 
@@ -14,6 +14,8 @@ pub(crate) struct Shared {
     pub(crate) stopping_since: AtomicU64,
     /// A commit that no standby has confirmed is about to become visible.
     pub(crate) has_unconfirmed_commit: AtomicBool,
+    /// How many backends have noticed a crash or an immediate shutdown.
+    pub(crate) crashed_backends: AtomicU32,
     /// The last scan of each XFS disk. There is no lock: a lost update only skews an estimate.
     pub(crate) scans: [Scan; 61],
 }

@@ -91,6 +91,7 @@ unsafe extern "C" {
     pub(crate) safe fn abort() -> !;
     safe fn __errno_location() -> &'static Cell<c_int>;
     pub(crate) safe fn getpid() -> c_int;
+    pub(crate) safe fn kill(pid: c_int, signal: c_int) -> c_int;
     pub(crate) safe fn shutdown(fd: c_int, how: c_int) -> c_int;
     pub(crate) safe fn epoll_create1(flags: c_int) -> c_int;
     pub(crate) safe fn epoll_ctl(set: c_int, op: c_int, fd: c_int, event: &EpollEvent) -> c_int;
@@ -182,6 +183,7 @@ pub(crate) mod real {
     }
 
     functions! {
+        fn _exit(status: c_int) -> !;
         fn accept(fd: c_int, address: *mut u8, len: *mut u32) -> c_int;
         fn close(fd: c_int) -> c_int;
         fn epoll_wait(set: c_int, events: *mut EpollEvent, max: c_int, timeout: c_int) -> c_int;
@@ -261,9 +263,9 @@ pub(crate) fn unix_time() -> u64 {
     read_clock(0) / SECOND
 }
 
-/// Sleeps for less than a second, whatever signals arrive.
+/// Sleeps, whatever signals arrive.
 pub(crate) fn sleep(nanos: u64) {
-    let left = &mut [0, nanos];
+    let left = &mut [nanos / SECOND, nanos % SECOND];
     // SAFETY: both arguments point to `left`, which the call allows.
     while unsafe { nanosleep(&raw const *left, left) } != 0 && errno().get() == EINTR {}
 }

@@ -123,7 +123,7 @@ enum Command {
         /// Feature level of the cluster.
         level: u32,
     },
-    /// Release the lease after all PostgreSQL processes have exited.
+    /// Release the lease once no PostgreSQL process can run.
     ///
     /// Called by `pgha guard`.
     #[command(hide = true)]

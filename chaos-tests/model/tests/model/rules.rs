@@ -28,8 +28,10 @@ pub(crate) enum Rules {
     CeilingLoweredEarly,
     /// A sole voter's lease never expires, even after other voters have joined.
     AlonePermanently,
-    /// The release is sent when the stop begins.
-    ReleasedBeforeEmpty,
+    /// After a crash, the guard stops the processes and releases the lease, but leaves the gate open.
+    ReleasedWithOpenGate,
+    /// After a crash, the guard closes the gate and releases the lease, but lets the processes run.
+    ReleasedWhileRunning,
     /// A member that is named primary again releases its earlier epoch at once.
     ReleasedWhenNamedAgain,
     /// PostgreSQL is promoted when its member is named, whether it has the lease yet or not.

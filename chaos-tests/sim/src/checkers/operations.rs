@@ -108,6 +108,9 @@ impl Checkers {
         self.check_fencing(world, node, action);
         self.check_integrity(world, node, action);
         self.check_data_use(world, node, action);
+        if matches!(action, Action::Begin(kind) if kind.replaces_data()) {
+            self.check_data_free(world, node, "replaces its data");
+        }
         let broken = world.broken_member.as_ref().is_some_and(|m| m.node == node);
         let is_clone = matches!(
             action,

@@ -18,8 +18,17 @@ impl Checkers {
             world,
             invariant::check_complete_data(&n.name, n.disk.marker),
         );
+        self.check_data_free(world, node, "starts PostgreSQL");
         if primary {
             self.note_chosen(world, node);
+        }
+    }
+
+    pub(super) fn check_data_free(&mut self, world: &World, node: usize, does: &'static str) {
+        let n = &world.nodes[node];
+        if world.now < n.exiting_until {
+            let member = n.name.clone();
+            self.fail(world, Violation::DataInUse { member, does });
         }
     }
 

@@ -117,6 +117,7 @@ impl World {
             NodeEvent::AssumeRefused(nonce) if nonce == me => self.drop_lease(node),
             NodeEvent::Assumed(nonce, epoch) if nonce == me => self.on_assumed(node, epoch),
             NodeEvent::TreeEmpty(nonce, ended) if nonce == me => self.on_tree_empty(node, ended),
+            NodeEvent::ProcessesExited(nonce) if nonce == me => self.on_processes_exited(node),
             NodeEvent::GuardGone(nonce, id) if nonce == me => self.reap_guard(node, id),
             NodeEvent::Examined(nonce) if nonce == me => self.on_examined(node),
             NodeEvent::DataRemoved(nonce) if nonce == me => self.on_data_removed(node),

@@ -138,6 +138,8 @@ pub enum NodeEvent {
     Assumed(Nonce, Epoch),
     /// The tree is empty.
     TreeEmpty(Nonce, TreeExit),
+    /// The stopped processes of a crashed primary have exited.
+    ProcessesExited(Nonce),
     /// The guard with this number is gone.
     GuardGone(Nonce, u64),
     /// The address of a member refused a connection.

@@ -50,6 +50,8 @@ pub struct Node {
     pub cleanup: Option<Cleanup>,
     /// A backend that escaped being killed: its epoch, and until when it runs.
     pub straggler: Option<(Epoch, Nanos)>,
+    /// When the guard will have killed the last stopped process of a crashed primary.
+    pub exiting_until: Nanos,
     /// Whether it was ever wiped.
     pub wiped: bool,
     /// When its data was last removed. What that data held is unknown since, unless

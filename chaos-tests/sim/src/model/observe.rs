@@ -17,7 +17,16 @@ use crate::mutant::Mutant;
 use crate::time::{MS, SECOND};
 
 impl World {
-    /// Updates the sidecar's view after its guard has reported that no process is left.
+    /// The data directory is free again.
+    pub fn on_processes_exited(&mut self, node: usize) {
+        if let Some(sidecar) = &mut self.nodes[node].sidecar {
+            sidecar.local.last_run.exiting_since = None;
+        }
+        self.transcribe(node, || "its last process has exited".to_owned());
+        self.mark_dirty(node);
+    }
+
+    /// Updates the sidecar's view after its guard has reported that no process will run again.
     pub fn on_tree_empty(&mut self, node: usize, ended: TreeExit) {
         let TreeExit {
             by,
@@ -28,6 +37,8 @@ impl World {
         let now = self.nodes[node].now(self.now);
         let reads = self.random_delay(2, 120);
         let reads_end = !self.fault_chance(10);
+        let exiting_for = self.nodes[node].exiting_until.saturating_sub(self.now);
+        let is_exiting = exiting_for > 0 && !self.is_mutant(Mutant::ExitNotAwaited);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -55,6 +66,7 @@ impl World {
         let why = local.health_cause().unwrap_or(why);
         local.record_failure(now);
         local.record_exit();
+        local.last_run.exiting_since = is_exiting.then_some(now);
         let given_back = epoch.zip(secret);
         if let Some((epoch, secret)) = given_back {
             sidecar.secrets.insert(epoch, secret);
@@ -65,6 +77,10 @@ impl World {
             });
         }
         sidecar.silent_since = None;
+        if is_exiting {
+            self.count("released before the last exit");
+            self.schedule_sidecar(node, exiting_for, NodeEvent::ProcessesExited(nonce));
+        }
         if let Some((epoch, _)) = given_back {
             let request = GuardRequest::Ack;
             self.send_guard_command(node, GuardCommand { epoch, request });

@@ -19,6 +19,8 @@ use crate::time::{MS, Nanos, SECOND};
 
 /// With these, the fast shutdown of a large server outlasts its timeout.
 const SESSION_EXIT: Nanos = 10 * MS;
+/// The exit of a stopped backend that is killed.
+const SESSION_KILL: Nanos = MS;
 const RECONNECTING_SESSIONS: u32 = 700;
 
 impl World {
@@ -166,7 +168,7 @@ impl World {
         }
     }
 
-    /// The tree is proven empty.
+    /// No process of the tree will run again.
     pub fn on_postgres_exit(&mut self, node: usize, id: u64, mode: StopMode, why: &str) {
         let matches = self.nodes[node]
             .postgres
@@ -181,6 +183,10 @@ impl World {
         let only_postmaster = self.is_mutant(Mutant::PostmasterOnly) && mode == StopMode::Kill;
         let n = &mut self.nodes[node];
         let ended = n.postgres.take();
+        let crashed = ended.as_ref();
+        if let Some(crashed) = crashed.filter(|it| mode == StopMode::Kill && it.epoch.is_some()) {
+            n.exiting_until = self.now + Nanos::from(crashed.idle_sessions) * SESSION_KILL;
+        }
         let (epoch, kill_at) =
             ended.map_or((None, None), |p| (p.epoch, p.deadlines.map(|at| at.kill)));
         if let (Some(epoch), true) = (epoch, only_postmaster) {

@@ -317,6 +317,7 @@ fn new_node(index: usize, witness: bool, drift_factor: i64, rng: &mut StdRng) ->
         guard_released: Epoch::NONE,
         sidecar: None,
         straggler: None,
+        exiting_until: 0,
         cleanup: None,
         wiped: false,
         destroyed_at: None,

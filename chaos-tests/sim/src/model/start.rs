@@ -101,7 +101,8 @@ impl World {
 
     /// Continues startup once all leftover processes have exited.
     pub fn on_leftovers_gone(&mut self, node: usize) {
-        if self.nodes[node].postgres.is_some() {
+        let n = &self.nodes[node];
+        if n.postgres.is_some() || self.now < n.exiting_until {
             let nonce = self.nonce(node).unwrap_or_default();
             let again = self.kill_leftovers(node);
             return self.schedule_sidecar(node, again, NodeEvent::LeftoversGone(nonce));

@@ -98,7 +98,7 @@ pub enum Action {
     PausePools(u64),
     /// Terminate a batch of idle sessions, ahead of a planned stop.
     DisconnectIdle,
-    /// Prove to the other members that no process of this epoch's PostgreSQL is left.
+    /// Prove to the other members that no process of this epoch's PostgreSQL will run again.
     Release {
         /// The epoch.
         epoch: Epoch,
@@ -109,6 +109,19 @@ pub enum Action {
     Propose(Box<Command>),
     /// Hand the Raft leadership over.
     TransferLeadership(MemberName),
+}
+
+impl Action {
+    /// Whether it starts PostgreSQL or a job in the data directory.
+    pub const fn uses_data(&self) -> bool {
+        matches!(
+            self,
+            Self::StartStandby { .. }
+                | Self::StartAttached(_)
+                | Self::StartPrimary(_)
+                | Self::Begin(_)
+        )
+    }
 }
 
 /// A member's role and state as of a decision, with the reason.

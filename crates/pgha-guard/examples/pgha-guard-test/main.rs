@@ -125,7 +125,7 @@ impl Sidecar {
     }
 
     fn handle_event(&self, event: Event) {
-        if let (true, Event::Empty(report)) = (self.ack_empty, &event) {
+        if let (true, Event::Empty(report) | Event::Halted(report)) = (self.ack_empty, &event) {
             self.send_command(&GuardCommand::Ack {
                 epoch: report.epoch,
             });

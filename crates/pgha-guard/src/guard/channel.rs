@@ -13,6 +13,7 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::unistd::read;
 use pgha_core::Mono;
+use pgha_preload::crash;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -146,6 +147,13 @@ const STOP_SIGNALS: [Signal; 4] = [
     Signal::SIGTERM,
 ];
 
+#[derive(Default)]
+pub(super) struct Signals {
+    pub(super) asks_to_stop: bool,
+    /// A backend reports that PostgreSQL has crashed.
+    pub(super) has_crashed: bool,
+}
+
 pub(super) struct Wake {
     timer: TimerFd,
     signals: SignalFd,
@@ -158,6 +166,7 @@ impl Wake {
         let mut mask = SigSet::empty();
         STOP_SIGNALS.into_iter().for_each(|signal| mask.add(signal));
         mask.add(Signal::SIGCHLD);
+        mask.add(Signal::try_from(crash::SIGNAL)?);
         mask.thread_block()?;
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
         let timer_flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
@@ -167,16 +176,15 @@ impl Wake {
         })
     }
 
-    /// Reads all pending signals. Returns whether one of them asked this process to stop.
-    pub(super) fn take_stop_request(&self) -> bool {
-        let mut asked = false;
+    /// Reads all pending signals.
+    pub(super) fn take_signals(&self) -> Signals {
+        let mut signals = Signals::default();
         while let Ok(Some(signal)) = self.signals.read_signal() {
-            let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
-            asked |= STOP_SIGNALS
-                .iter()
-                .any(|stopping| *stopping as i32 == number);
+            let number = signal.ssi_signo.cast_signed();
+            signals.asks_to_stop |= STOP_SIGNALS.iter().any(|it| *it as i32 == number);
+            signals.has_crashed |= number == crash::SIGNAL;
         }
-        asked
+        signals
     }
 
     /// Waits until `at`, a signal, or one of `others` becoming readable, or writable if it is

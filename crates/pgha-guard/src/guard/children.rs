@@ -16,7 +16,7 @@ use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::unistd::{Pid, getpid, getppid};
 use pgha_core::{Epoch, Mono};
 
-use crate::guard::{Guard, Phase};
+use crate::guard::Guard;
 use crate::message::{
     Event, PostmasterSignal, PostmasterStatus, ReleaseNote, ReleaseOutcome, Start,
 };
@@ -124,6 +124,12 @@ impl Guard {
 /// The capacity of a pipe (pipe(7)). The guard must never wait for a reader.
 const NOTE_BYTES_MAX: usize = 64 << 10;
 
+/// An epoch that has ended. The sidecar may take over its release before `until`.
+pub(super) struct Unacknowledged {
+    pub(super) note: ReleaseNote,
+    pub(super) until: Mono,
+}
+
 /// A running release program.
 pub(super) struct Releasing {
     pid: u32,
@@ -156,26 +162,16 @@ impl Releasing {
 impl Guard {
     /// Records that the sidecar has the secret and sends the release itself.
     pub(super) fn acknowledge(&mut self, acknowledged: Epoch) {
-        if let Phase::AwaitingAck { note, .. } = &self.phase
-            && note.epoch == acknowledged
-        {
-            self.phase = Phase::Idle;
-        }
+        self.unacknowledged
+            .take_if(|it| it.note.epoch == acknowledged);
     }
 
     /// Runs the release program for an epoch whose release no sidecar has taken over, if there is
     /// one.
     pub(super) fn release_unacknowledged(&mut self) {
-        let phase = std::mem::replace(&mut self.phase, Phase::Idle);
-        let Phase::AwaitingAck { note, .. } = phase else {
-            self.phase = phase;
+        let Some(Unacknowledged { note, .. }) = &self.unacknowledged.take() else {
             return;
         };
-        self.release(&note);
-    }
-
-    /// Runs the release program.
-    pub(super) fn release(&mut self, note: &ReleaseNote) {
         if let Some(older) = self.releasing.take() {
             // The older epoch is over for every member that learns of this one.
             older.kill();
@@ -229,7 +225,7 @@ impl Guard {
     /// sees its exit immediately.
     fn check_ack_timeout(&mut self, now: Mono) {
         let deadline = self.board.deadline();
-        let Phase::AwaitingAck { note, until } = &mut self.phase else {
+        let Some(Unacknowledged { note, until }) = &mut self.unacknowledged else {
             return;
         };
         if let Some(deadline) = deadline.filter(|deadline| deadline.epoch == note.epoch) {

@@ -34,12 +34,9 @@ impl Guard {
     /// Without its sidecar a primary has no gate and no lease, so its tree is killed immediately. A
     /// standby keeps running until the next sidecar connects.
     fn handle_sidecar_gone(&mut self) {
-        match (&self.phase, &self.role) {
-            (Phase::Running, Role::Primary(_)) => {
-                self.begin_emptying(EmptyCause::SidecarGone, clock::now());
-            }
-            (Phase::AwaitingAck { .. }, _) => self.release_unacknowledged(),
-            (Phase::Running, Role::Standby(_)) | (Phase::Emptying(_) | Phase::Idle, _) => {}
+        self.release_unacknowledged();
+        if self.is_running() && matches!(self.role, Role::Primary(_)) {
+            self.begin_emptying(EmptyCause::SidecarGone, clock::now());
         }
     }
 
@@ -158,8 +155,7 @@ impl Guard {
     fn quit(&mut self) -> Result<(), Refusal> {
         match &self.phase {
             Phase::Emptying(_) | Phase::Running => return Err(Refusal::TreeNotEmpty),
-            Phase::AwaitingAck { .. } => self.release_unacknowledged(),
-            Phase::Idle => {}
+            Phase::Idle => self.release_unacknowledged(),
         }
         self.exiting = true;
         Ok(())
@@ -176,7 +172,7 @@ impl Guard {
                 let epoch = self.role.epoch();
                 return Err(Refusal::AlreadyRunning { epoch });
             }
-            Phase::AwaitingAck { .. } | Phase::Idle => {}
+            Phase::Idle => {}
         }
         let lock = self.take_lock()?;
         if matches!(start.role, StartRole::Primary(_)) {

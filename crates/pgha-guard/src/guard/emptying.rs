@@ -10,7 +10,8 @@ use pgha_board::gate::Server;
 use pgha_core::Mono;
 
 use super::{Guard, Phase, Role};
-use crate::guard::children::Releasing;
+use crate::guard::children::{Releasing, Unacknowledged};
+use crate::guard::crash::{Halting, Pacing};
 use crate::message::{EmptyCause, EmptyReport, Event, PostmasterStatus, ReleaseNote};
 use crate::process::{self, LivingProcess};
 use crate::{LeaseBoard, clock, stop};
@@ -24,8 +25,16 @@ const STUCK_REPORT_DELAY: Duration = Duration::from_millis(400);
 const STUCK_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const STUCK_REPORT_PROCESSES_MAX: usize = 20;
 
+/// A crash passes through all stages. Any other cause begins with the last.
+enum Stage {
+    Halting(Halting),
+    Pacing(Pacing),
+    Killing,
+}
+
 /// A tree being emptied.
 pub(super) struct Emptying {
+    stage: Stage,
     cause: EmptyCause,
     seen_at: Mono,
     /// When a process last got its first SIGKILL.
@@ -37,8 +46,65 @@ pub(super) struct Emptying {
 }
 
 impl Emptying {
+    pub(super) fn new(cause: EmptyCause, seen_at: Mono) -> Self {
+        let now = clock::now();
+        Self {
+            stage: Stage::Halting(Halting::new(now)),
+            cause,
+            seen_at,
+            fenced_at: now,
+            killed: BTreeSet::new(),
+            poll_at: seen_at,
+            report_stuck_at: Mono::NEVER,
+        }
+    }
+
     pub(super) fn next_wakeup(&self) -> Mono {
         self.poll_at.min(self.report_stuck_at)
+    }
+
+    /// Takes the next step. Returns true once, if all processes are found stopped.
+    fn advance(
+        &mut self,
+        postmaster: Option<u32>,
+        spared: Option<u32>,
+        board: &LeaseBoard,
+    ) -> bool {
+        self.poll_at = clock::now() + MIN_POLL_INTERVAL;
+        match &mut self.stage {
+            Stage::Halting(halting) => match halting.poll(spared, board) {
+                Some(false) => return false,
+                Some(true) => {
+                    self.fenced_at = clock::now();
+                    self.stage = Stage::Pacing(Pacing::new(backends(postmaster, spared)));
+                    return true;
+                }
+                None => {}
+            },
+            Stage::Pacing(pacing) => {
+                if let Some(mut next) = pacing.take_next(self.killed.len()) {
+                    // Only then do its children become the guard's, which can reap them.
+                    if let Some(pid) = postmaster {
+                        let _ = kill(process::raw(pid), Signal::SIGKILL);
+                    }
+                    self.kill_with_descendants(&mut next, board);
+                    return false;
+                }
+            }
+            Stage::Killing => {
+                self.kill_round(postmaster, spared, board);
+                return false;
+            }
+        }
+        self.begin_killing(postmaster, spared, board);
+        false
+    }
+
+    fn begin_killing(&mut self, postmaster: Option<u32>, spared: Option<u32>, board: &LeaseBoard) {
+        self.stage = Stage::Killing;
+        self.kill_round(postmaster, spared, board);
+        // Signalling thousands of processes takes a while.
+        self.report_stuck_at = clock::now() + STUCK_REPORT_DELAY;
     }
 
     /// Sends SIGKILL to every process of the tree that has not got it yet.
@@ -105,33 +171,39 @@ impl Emptying {
     }
 }
 
+/// The children of the postmaster, including those that have become the guard's.
+fn backends(postmaster: Option<u32>, spared: Option<u32>) -> BTreeSet<u32> {
+    let parents = postmaster.into_iter().chain([std::process::id()]);
+    let children = parents.flat_map(|pid| process::children(pid).unwrap_or_default());
+    children
+        .filter(|pid| ![postmaster, spared].contains(&Some(*pid)))
+        .collect()
+}
+
 impl Guard {
-    /// Begins to empty the tree. On return, every process that was found has got SIGKILL.
+    /// Begins to empty the tree. On return, the gate is closed and every backend has got SIGSTOP or
+    /// SIGKILL.
     pub(super) fn begin_emptying(&mut self, cause: EmptyCause, seen_at: Mono) {
         // Without a wake-up: held backends are about to be killed.
         self.board.gate().set_server(Server::Stopped);
+        let spared = self.releasing.as_ref().map(Releasing::pid);
         // Exiting processes would take the CPU from the guard while others can still write.
-        if let Some(pid) = self.postmaster.filter(|_| self.suspended.is_none()) {
-            stop::send_stop(pid);
-            for child in process::children(pid).unwrap_or_default() {
-                stop::send_stop(child);
+        if self.suspended.take().is_none() {
+            self.postmaster.into_iter().for_each(stop::send_stop);
+            for pid in backends(self.postmaster, spared) {
+                stop::send_stop(pid);
                 self.board.set_guard_heartbeat(clock::now());
             }
         }
-        let mut emptying = Emptying {
+        let mut emptying = Emptying::new(cause, seen_at);
+        let is_crash = matches!(
             cause,
-            seen_at,
-            fenced_at: clock::now(),
-            killed: BTreeSet::new(),
-            poll_at: seen_at,
-            report_stuck_at: Mono::NEVER,
-        };
+            EmptyCause::PostmasterExited | EmptyCause::SidecarGone
+        );
+        if !(is_crash && matches!(self.role, Role::Primary(_))) {
+            emptying.begin_killing(self.postmaster, spared, &self.board);
+        }
         self.retiring = None;
-        self.suspended = None;
-        let spared = self.releasing.as_ref().map(Releasing::pid);
-        emptying.kill_round(self.postmaster, spared, &self.board);
-        // Signalling thousands of processes takes a while.
-        emptying.report_stuck_at = clock::now() + STUCK_REPORT_DELAY;
         self.phase = Phase::Emptying(emptying);
     }
 
@@ -158,6 +230,9 @@ impl Guard {
         if let Phase::Emptying(emptying) = &mut self.phase {
             // From here on the process id may belong to another process.
             emptying.killed.remove(&pid);
+            if let Stage::Pacing(pacing) = &mut emptying.stage {
+                pacing.forget(pid);
+            }
         }
         if self.postmaster == Some(pid) {
             self.postmaster = None;
@@ -177,14 +252,16 @@ impl Guard {
         let Phase::Emptying(emptying) = &mut self.phase else {
             return;
         };
+        let is_halted = !empty && emptying.advance(postmaster, spared, &self.board);
         let now = clock::now();
         let report = emptying.report(&self.role, now);
         if empty {
-            self.finish_emptying(report);
-            return;
-        }
-        emptying.kill_round(postmaster, spared, &self.board);
-        if now >= emptying.report_stuck_at {
+            self.lock = None;
+            self.phase = Phase::Idle;
+            self.end_epoch(report, Event::Empty);
+        } else if is_halted {
+            self.end_epoch(report, Event::Halted);
+        } else if now >= emptying.report_stuck_at {
             emptying.report_stuck_at = now + STUCK_REPORT_INTERVAL;
             let event = Event::Stuck {
                 since_us: report.seen_to_empty_us,
@@ -198,14 +275,6 @@ impl Guard {
             };
             emptying.kill_again(postmaster, spared, &self.board);
             self.send_event(&event);
-        }
-        // The last process takes a second to free a few gigabytes of buffers. A sidecar has to wait
-        // for its exit to reuse the data directory; the next primary does not.
-        if self.control.is_none()
-            && process::descendants_are_exiting()
-            && let Some((note, _)) = self.end_epoch(&report)
-        {
-            self.release(&note);
         }
     }
 
@@ -223,24 +292,12 @@ impl Guard {
         children.is_ok_and(|children| children.iter().all(|pid| *pid == releasing.pid()))
     }
 
-    fn finish_emptying(&mut self, report: EmptyReport) {
-        self.lock = None;
-        self.phase = Phase::Idle;
-        self.send_event(&Event::Empty(report.clone()));
-        if let Some((note, kill_at)) = self.end_epoch(&report) {
-            let until = (clock::now() + self.options.ack_wait).max(kill_at);
-            self.phase = Phase::AwaitingAck { note, until };
-        }
-        if self.control.is_none() {
-            self.release_unacknowledged();
-        }
-    }
-
-    /// Ends the epoch of a primary's tree, once. Returns its release and its last deadline.
-    fn end_epoch(&mut self, report: &EmptyReport) -> Option<(ReleaseNote, Mono)> {
+    /// Sends the report. The first one of a primary's tree has its secret, and ends its epoch.
+    fn end_epoch(&mut self, report: EmptyReport, event: fn(EmptyReport) -> Event) {
+        self.send_event(&event(report.clone()));
         let role = std::mem::replace(&mut self.role, Role::Standby(report.epoch));
         let Role::Primary(primary) = role else {
-            return None;
+            return;
         };
         self.ended_epoch = primary.tenure.epoch;
         self.board.mark_ended(self.ended_epoch);
@@ -252,7 +309,11 @@ impl Guard {
             seen_to_empty_us: report.seen_to_empty_us,
             cause: report.cause,
         };
-        Some((note, primary.deadlines.kill))
+        let until = (clock::now() + self.options.ack_wait).max(primary.deadlines.kill);
+        self.unacknowledged = Some(Unacknowledged { note, until });
+        if self.control.is_none() {
+            self.release_unacknowledged();
+        }
     }
 }
 

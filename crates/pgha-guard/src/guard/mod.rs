@@ -27,12 +27,12 @@ use pgha_core::{Epoch, Mono};
 use crate::board::LeaseBoard;
 use crate::clock;
 use crate::guard::channel::{Channel, Wake};
-use crate::guard::children::Releasing;
+use crate::guard::children::{Releasing, Unacknowledged};
 use crate::guard::emptying::Emptying;
 use crate::guard::setup::Options;
 use crate::guard::successor::{Retiring, SuccessorSocket};
 use crate::guard::suspension::SuspendedTree;
-use crate::message::{EmptyCause, Event, PrimaryEpoch, Refusal, ReleaseNote};
+use crate::message::{EmptyCause, Event, PrimaryEpoch, Refusal};
 use crate::tree::GuardLock;
 use crate::watchdog::Watchdog;
 
@@ -67,7 +67,6 @@ fn run(mut guard: Guard) -> ExitCode {
         guard.enforce_deadlines();
         guard.handle_signals();
         guard.reap_children();
-        guard.detect_crash();
         guard.handle_commands();
         guard.serve_successors();
         guard.advance();
@@ -107,6 +106,7 @@ struct Guard {
     phase: Phase,
     /// Set while the running tree is suspended.
     suspended: Option<SuspendedTree>,
+    unacknowledged: Option<Unacknowledged>,
     releasing: Option<Releasing>,
     retiring: Option<Retiring>,
     /// The highest epoch seen in any command.
@@ -150,11 +150,6 @@ impl Role {
 
 /// What the guard is doing between one start and the next.
 enum Phase {
-    /// The tree is empty. The sidecar may take over the release of its epoch before `until`.
-    AwaitingAck {
-        note: ReleaseNote,
-        until: Mono,
-    },
     Emptying(Emptying),
     Idle,
     Running,
@@ -174,6 +169,7 @@ impl Guard {
             role: Role::Standby(Epoch::NONE),
             phase: Phase::Idle,
             suspended: None,
+            unacknowledged: None,
             releasing: None,
             retiring: None,
             highest_epoch: Epoch::NONE,
@@ -198,8 +194,8 @@ impl Guard {
 
     /// Whether the guard has nothing to guard, and either has to exit or has no sidecar.
     fn is_done(&self) -> bool {
-        let idle = matches!(self.phase, Phase::Idle) && self.releasing.is_none();
-        idle && (self.exiting || self.control.is_none())
+        let is_released = self.unacknowledged.is_none() && self.releasing.is_none();
+        matches!(self.phase, Phase::Idle) && is_released && (self.exiting || self.control.is_none())
     }
 
     /// Does what is due by now, whether or not anything happened.
@@ -239,13 +235,13 @@ impl Guard {
             Role::Primary(_) | Role::Standby(_) => (HEARTBEAT_INTERVAL_IDLE, Mono::NEVER),
         };
         let phase = match &self.phase {
-            Phase::AwaitingAck { until, .. } => Some(*until),
             Phase::Emptying(emptying) => Some(emptying.next_wakeup()),
             Phase::Idle | Phase::Running => None,
         };
         let releasing = self.releasing.as_ref().map(Releasing::next_wakeup);
         let retiring = self.retiring.as_ref().map(Retiring::next_wakeup);
-        let others = [phase, releasing, retiring].into_iter().flatten();
+        let ack = self.unacknowledged.as_ref().map(|it| it.until);
+        let others = [phase, ack, releasing, retiring].into_iter().flatten();
         others.fold(
             deadline.min(self.heartbeat_at + heartbeat_interval),
             Mono::min,
@@ -290,11 +286,14 @@ impl Guard {
         }
     }
 
-    /// Empties the tree of a primary that has crashed, without waiting for its postmaster.
-    fn detect_crash(&mut self) {
-        let is_primary = self.is_running() && matches!(self.role, Role::Primary(_));
-        if is_primary && self.postmaster.is_some_and(crash::is_going_down) {
+    fn handle_signals(&mut self) {
+        let signals = self.wake.take_signals();
+        // With many sessions, the postmaster would exit only long after the crash.
+        if signals.has_crashed && self.is_running() {
             self.begin_emptying(EmptyCause::PostmasterExited, clock::now());
+        }
+        if signals.asks_to_stop {
+            self.retire_on_signal();
         }
     }
 
@@ -342,7 +341,7 @@ impl Guard {
                 }
             }
             (Phase::Emptying(_), _) => {}
-            (Phase::AwaitingAck { .. } | Phase::Idle | Phase::Running, _) => {
+            (Phase::Idle | Phase::Running, _) => {
                 if let Some(watchdog) = self.watchdog.take() {
                     let _ = watchdog.stop();
                 }

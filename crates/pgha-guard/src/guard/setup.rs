@@ -7,6 +7,7 @@ use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -34,16 +35,15 @@ pub(super) fn prepare(options: Options) -> Result<Guard, String> {
     chdir("/").map_err(|error| at("could not change directory to /")(error.into()))?;
     tree::become_subreaper().map_err(at("could not become a subreaper"))?;
     let wake = Wake::new().map_err(at("could not set up signal handling"))?;
+    let pid = std::process::id();
+    board.gate().guard.store(pid, Ordering::SeqCst);
     let control = Channel::new(UnixStream::from(control))
         .map_err(at("could not set up the control socket"))?;
     let memory_lock = lock_memory();
     // If the kernel refuses, the guard is scheduled like any other process.
     let _ = request_low_latency();
     let mut guard = Guard::new(options, board, control, wake);
-    guard.send_event(&Event::Ready {
-        pid: std::process::id(),
-        memory_lock,
-    });
+    guard.send_event(&Event::Ready { pid, memory_lock });
     Ok(guard)
 }
 

@@ -146,8 +146,8 @@ impl Retiring {
 impl Guard {
     /// Retires on a stop signal, unless there is a sidecar to stop PostgreSQL. The guard never
     /// leaves a tree behind.
-    pub(super) fn handle_signals(&mut self) {
-        if self.wake.take_stop_request() && self.control.is_none() && self.retiring.is_none() {
+    pub(super) fn retire_on_signal(&mut self) {
+        if self.control.is_none() && self.retiring.is_none() {
             self.retire(SIGNAL_STOP_TIMEOUTS);
         }
     }
@@ -155,8 +155,8 @@ impl Guard {
     /// Stops PostgreSQL, then the guard exits. A deadline still applies meanwhile.
     pub(super) fn retire(&mut self, timeouts: Retire) {
         self.exiting = true;
+        self.release_unacknowledged();
         match &self.phase {
-            Phase::AwaitingAck { .. } => self.release_unacknowledged(),
             Phase::Emptying(_) | Phase::Idle => {}
             Phase::Running => {
                 let immediate_at = clock::now() + timeouts.fast;
@@ -224,7 +224,7 @@ impl Guard {
         }
         match self.phase {
             Phase::Running => {}
-            Phase::Emptying(_) | Phase::AwaitingAck { .. } => return Err(Refusal::BeingEmptied),
+            Phase::Emptying(_) => return Err(Refusal::BeingEmptied),
             Phase::Idle => return Err(Refusal::NotRunning),
         }
         let epoch = self.epoch_of_standby()?;

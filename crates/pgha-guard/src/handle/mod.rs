@@ -286,6 +286,7 @@ impl Listener {
             Event::Started { primary: false, .. }
             | Event::StoodDown { .. }
             | Event::Empty(_)
+            | Event::Halted(_)
             | Event::GuardGone { .. } => state.clear_deadlines(),
             Event::Refused { command, .. } if command == "assume" => state.assume_sent_at = None,
             Event::Adopted { .. }

@@ -27,6 +27,9 @@ pub enum Event {
         /// A description of how the guard exited.
         status: String,
     },
+    /// A primary has crashed. Its gate is closed and all its processes are stopped, so none will run
+    /// again. The guard goes on to kill them, and then sends [`Self::Empty`] without the secret.
+    Halted(EmptyReport),
     /// The postmaster is gone; the guard is killing what it left behind.
     PostmasterExited {
         /// The postmaster.
@@ -80,8 +83,7 @@ pub enum Event {
         /// The epoch that was assumed.
         epoch: Epoch,
     },
-    /// Some processes have outlived SIGKILL so far, as a process in uninterruptible sleep does. The
-    /// epoch is not released while this lasts.
+    /// Some processes have outlived SIGKILL so far, as a process in uninterruptible sleep does.
     Stuck {
         /// Time since the emptying began.
         since_us: u64,
@@ -273,9 +275,9 @@ pub struct EmptyReport {
     pub cause: EmptyCause,
     /// When the guard saw the cause.
     pub seen_at: Mono,
-    /// From `seen_at` until SIGKILL had been sent to every process of the tree.
+    /// From `seen_at` until every process of the tree was stopped or had been sent SIGKILL.
     pub seen_to_fenced_us: u64,
-    /// From `seen_at` until no process was left.
+    /// From `seen_at` until this report.
     pub seen_to_empty_us: u64,
 }
 

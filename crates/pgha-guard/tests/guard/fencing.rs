@@ -48,26 +48,6 @@ fn assert_report_accurate(world: &World, watch: Watch, killed_at: Mono, report: 
     assert!(empty_at(report) < killed_at + EMPTY_WITHIN);
 }
 
-/// The script stands for a postmaster that is too busy to reap the children it has told to quit.
-#[test]
-fn a_crash_is_noticed_before_the_postmaster_exits() {
-    for (statuses, is_crash) in [("2 2 0", true), ("2 1 1 0", false)] {
-        let world = World::new();
-        let mut sidecar = world.sidecar();
-        sidecar.request(&Request::AckEmpty);
-        sidecar.set_deadline(1, 2_000);
-        let script = format!(
-            "for status in {statuses}; do (sleep 0.2; exit $status) & done
-             exec awk 'BEGIN {{ while (1); }}'"
-        );
-        sidecar.start(world.shell(&script, primary(1)));
-        let cause = sidecar.await_empty().cause;
-        assert_eq!(cause == EmptyCause::PostmasterExited, is_crash, "{cause}");
-        assert_eq!(world.living(), [0; 0]);
-        sidecar.quit();
-    }
-}
-
 #[test]
 fn busy_backend_dies_with_its_postmaster() {
     let (world, sidecar, postmaster, mut clients) = busy_primary(1);
@@ -80,10 +60,12 @@ fn busy_backend_dies_with_its_postmaster() {
         _ => None,
     });
     assert_eq!(status, (postmaster, PostmasterStatus::Killed(9)));
+    let halted = sidecar.await_halted();
+    assert_eq!((halted.epoch, halted.secret), (Epoch(1), Some(secret(1))));
     let report = sidecar.await_empty();
     assert_report_accurate(&world, watch, killed_at, &report);
     assert_eq!(report.cause, EmptyCause::PostmasterExited);
-    assert_eq!((report.epoch, report.secret), (Epoch(1), Some(secret(1))));
+    assert_eq!(report.secret, None, "released twice");
     clients.await_exit();
     sidecar.quit();
     assert!(!world.was_released(), "the sidecar took the release over");

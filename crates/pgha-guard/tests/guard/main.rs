@@ -5,6 +5,7 @@ mod protocol;
 
 mod adopted;
 mod commands;
+mod crash;
 mod fencing;
 mod postgres;
 mod proc;

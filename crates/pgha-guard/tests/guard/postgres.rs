@@ -137,8 +137,24 @@ impl World {
         clients
     }
 
+    /// Starts clients whose backends sleep, and returns these backends.
+    pub(crate) fn start_waiting_clients(&self, count: usize) -> (Clients, Vec<u32>) {
+        const SLEEP: &str = "SELECT pg_sleep(600)";
+        let client = || self.psql(SLEEP).stderr(Stdio::null()).spawn();
+        let clients = Clients((0..count).map(|_| client().expect("psql")).collect());
+        let backends = || self.backends(SLEEP);
+        await_that("waiting backends", || backends().len() == count);
+        (clients, backends())
+    }
+
     pub(crate) fn busy_backends(&self) -> Vec<u32> {
-        let pids = self.query("SELECT pid FROM pg_stat_activity WHERE query = 'CALL busy()'");
+        self.backends("CALL busy()")
+    }
+
+    fn backends(&self, query: &str) -> Vec<u32> {
+        let pids = self.query(&format!(
+            "SELECT pid FROM pg_stat_activity WHERE query = '{query}'"
+        ));
         pids.lines()
             .map(|pid| pid.parse().expect("a process id"))
             .collect()

@@ -50,9 +50,13 @@ pub(crate) fn is_alive(pid: u32) -> bool {
     state(pid).is_some_and(|(state, _)| state != 'Z' && state != 'X')
 }
 
-/// Whether the process has an address space, without which it runs no code.
-pub(crate) fn has_memory(pid: u32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/statm")).is_ok_and(|pages| !pages.starts_with("0 "))
+/// Whether the process is neither stopped nor killed.
+pub(crate) fn can_run(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+    let pending = field("ShdPnd:\t").and_then(|mask| u64::from_str_radix(mask, 16).ok());
+    let is_killed = pending.is_some_and(|mask| mask >> (Signal::SIGKILL as u32 - 1) & 1 == 1);
+    !is_killed && field("State:\t").is_some_and(|state| state.starts_with(['R', 'S', 'D']))
 }
 
 /// The live processes whose working directory is `dir`, with the time at which each was checked.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::ptrace;
 use nix::sys::signal::Signal;
-use nix::sys::wait::{WaitStatus, waitpid};
+use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use pgha_core::{Epoch, MemberName};
 use pgha_guard::{EmptyCause, Event, GuardCommand, GuardLock, ReleaseOutcome};
@@ -124,11 +124,8 @@ fn the_sidecar_of_a_primary_is_killed() {
     let guard = sidecar.guard;
     sidecar.kill();
     let note = world.await_released();
-    let runs = world
-        .living()
-        .into_iter()
-        .find(|pid| proc::has_memory(*pid));
-    assert_eq!(runs, None, "released too early");
+    let runs = |pid: &u32| proc::can_run(*pid);
+    assert_eq!(world.living().into_iter().find(runs), None, "too early");
     assert_eq!((note.epoch, &note.secret), (Epoch(1), &secret(1)));
     assert_eq!(note.cause, EmptyCause::SidecarGone);
     assert_eq!(note.route, route());
@@ -145,24 +142,24 @@ fn the_sidecar_of_a_primary_is_killed() {
     clients.await_exit();
 }
 
-/// Starts a primary's tree of two processes, and traces the child. Its parent learns of its exit
-/// only after the tracer, which simulates the delay of freeing large buffers.
-fn traced_child(world: &World, sidecar: &mut Sidecar, options: ptrace::Options) -> (u32, Pid) {
+/// Starts a primary's tree of two processes, and traces the child. Like a process that waits for its
+/// disk, it does not stop, and its parent does not learn of its exit until the tracer allows it.
+fn traced_child(world: &World, sidecar: &mut Sidecar) -> Pid {
     sidecar.renew(1, 2000);
     let shell = sidecar.start(world.shell("sleep 600 & exec sleep 600", primary(1)));
     await_that("both sleepers", || world.living().len() == 2);
     let child = world.living().into_iter().find(|pid| *pid != shell);
     let child = child.expect("one of two");
     let traced = Pid::from_raw(child.cast_signed());
-    ptrace::seize(traced, options).expect("a descendant");
-    (child, traced)
+    ptrace::seize(traced, ptrace::Options::empty()).expect("a descendant");
+    traced
 }
 
 #[test]
-fn live_sidecar_gets_the_secret_only_once_the_tree_is_empty() {
+fn a_requested_stop_reveals_the_secret_only_once_the_tree_is_empty() {
     let world = World::new();
     let mut sidecar = world.sidecar();
-    let (_, traced) = traced_child(&world, &mut sidecar, ptrace::Options::empty());
+    let traced = traced_child(&world, &mut sidecar);
     sidecar.send_command(GuardCommand::Empty { epoch: Epoch(1) });
     sidecar.event("Stuck", |event| {
         matches!(event, Event::Stuck { .. }).then_some(())
@@ -173,32 +170,17 @@ fn live_sidecar_gets_the_secret_only_once_the_tree_is_empty() {
 }
 
 #[test]
-fn a_release_without_a_sidecar_waits_until_every_process_exits_and_no_longer() {
+fn a_process_that_does_not_stop_delays_the_release_until_it_has_exited() {
     let world = World::new();
     let mut sidecar = world.sidecar();
-    // This holds the killed process up before it exits, as a stuck disk does.
-    let (child, traced) = traced_child(&world, &mut sidecar, ptrace::Options::PTRACE_O_TRACEEXIT);
+    let traced = traced_child(&world, &mut sidecar);
     sidecar.kill();
-    // The guard stops the tree before it kills it, and the tracer may see that first.
-    let mut held = waitpid(traced, None);
-    while held == Ok(WaitStatus::Stopped(traced, Signal::SIGSTOP)) {
-        held = waitpid(traced, None);
-    }
-    assert!(matches!(held, Ok(WaitStatus::PtraceEvent(..))), "{held:?}");
+    await_that("the kill", || world.living().is_empty());
     std::thread::sleep(Duration::from_millis(200));
-    // On older kernels the guard's second SIGKILL ends the hold.
-    assert!(
-        !world.was_released() || !proc::has_memory(child),
-        "released too early"
-    );
-    let _ = ptrace::cont(traced, None);
-
-    assert_eq!(world.await_released().secret, secret(1));
-    GuardLock::try_take(&world.lock_path()).expect_err("the tree is not empty yet");
-    std::fs::remove_file(world.path("released.json")).expect("just read");
+    assert!(!world.was_released(), "released too early");
     waitpid(traced, None).expect("its end");
+    assert_eq!(world.await_released().secret, secret(1));
     await_that("the guard to leave", || !proc::is_alive(sidecar.guard));
-    assert!(!world.was_released(), "released twice");
 }
 
 #[test]

@@ -135,6 +135,14 @@ impl Sidecar {
         })
     }
 
+    pub(crate) fn await_halted(&self) -> EmptyReport {
+        self.event("Halted", |event| match event {
+            Event::Halted(report) => Some(report),
+            Event::Empty(_) => panic!("empty without having halted"),
+            _ => None,
+        })
+    }
+
     pub(crate) fn refusal_of(&mut self, command: GuardCommand) -> Refusal {
         self.send_command(command);
         self.await_refusal()

@@ -410,6 +410,7 @@ impl Agent {
             && !records_stop
             && self.local.epochs.releasable.is_none()
             && matches!(self.local.tree, Tree::Empty)
+            && self.local.last_run.exiting_since.is_none()
             && self.job.is_none()
     }
 

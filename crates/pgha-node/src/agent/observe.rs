@@ -131,7 +131,9 @@ impl Agent {
     /// Kills a guard that does not execute a kill command in time. A standby's guard has no
     /// deadline, so this is the only sign that it has stalled.
     fn check_kill_timeout(&mut self) {
-        if let Some((StopMode::Kill, since)) = self.local.run.stopping
+        let stopping = self.local.run.stopping;
+        let killing = stopping.filter(|(mode, _)| *mode == StopMode::Kill);
+        if let Some(since) = (killing.map(|(_, since)| since)).or(self.local.last_run.exiting_since)
             && !self.in_flight.stuck
         {
             let late = format!(

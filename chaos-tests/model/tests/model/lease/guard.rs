@@ -1,6 +1,7 @@
 //! The guard of each node: it suspends and resumes PostgreSQL by the rule of `pgha-core`, and is
 //! never late.
 
+use pgha_board::gate::{self, Client, Server, Term, Verdict};
 use pgha_core::Epoch;
 use pgha_core::lease::{TreeDeadlines, TreeVerdict};
 
@@ -36,6 +37,35 @@ impl LeaseModel {
         }
     }
 
+    /// Closes the gate, stops the processes and releases the epoch. They may outlive the release for
+    /// any time, and be continued from outside. If the shipped gate ends each of their connections,
+    /// that state cannot be told from an empty tree, so it needs no state of its own.
+    pub(super) fn stop(&self, state: &mut State, index: usize) -> Option<()> {
+        let epoch = state.nodes[index].holder.as_ref()?.epoch();
+        let server = match self.rules {
+            Rules::ReleasedWithOpenGate => Server::Primary { epoch: epoch.0 },
+            _ => Server::Stopped,
+        };
+        let (term, until) = (epoch.0, gate::NEVER);
+        let ends = |client| {
+            gate::verdict(client, server, Term { id: term, until }, || true, || 0) == Verdict::End
+        };
+        // WAL senders have direct connections.
+        let clients = [
+            Client::Direct,
+            Client::Writer { term },
+            Client::Reader { term },
+        ];
+        if !clients.into_iter().all(ends) {
+            self.release(state, index, epoch);
+            return Some(());
+        }
+        let runs_on = self.rules == Rules::ReleasedWhileRunning && state.nodes[index].promoted;
+        self.empty_tree(state, index);
+        state.node(index).left_running = runs_on.then_some(epoch);
+        Some(())
+    }
+
     /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Its work that needs no
     /// client passes no gate.
     pub(super) fn is_earlier_primary_running(state: &State, held: Epoch) -> bool {
@@ -45,6 +75,7 @@ impl LeaseModel {
                 .as_ref()
                 .is_some_and(|holder| holder.epoch() < held);
             is_earlier && node.promoted && !node.suspended
+                || node.left_running.is_some_and(|epoch| epoch < held)
         })
     }
 }

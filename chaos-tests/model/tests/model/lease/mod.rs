@@ -66,7 +66,7 @@ pub(crate) enum Action {
     Deliver(Message),
     /// The process restarts; its guard's release arrives or is lost.
     Restart(usize),
-    /// The holder stops, and its guard reports the empty tree.
+    /// PostgreSQL stops or crashes, and its epoch is released before the last process has exited.
     Stop(usize),
     Report(usize),
 }
@@ -90,6 +90,7 @@ impl LeaseModel {
             earlier: None,
             promoted: false,
             suspended: false,
+            left_running: None,
             sends: Vec::new(),
             assumes_lease: false,
             sends_left: 0,
@@ -188,16 +189,6 @@ impl LeaseModel {
             Action::Report(index) => {
                 state.silent.insert((index, epoch));
             }
-        }
-        Some(())
-    }
-
-    fn stop(&self, state: &mut State, index: usize) -> Option<()> {
-        let epoch = state.nodes[index].holder.as_ref()?.epoch();
-        if self.rules == Rules::ReleasedBeforeEmpty {
-            self.release(state, index, epoch);
-        } else {
-            self.empty_tree(state, index);
         }
         Some(())
     }

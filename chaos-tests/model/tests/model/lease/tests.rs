@@ -29,6 +29,10 @@ fn naive_rules_with_short_counterexamples_are_caught() {
     breaks(small().with_rules(Rules::NoStartWait), ONE_LEASE);
     breaks(small().with_rules(Rules::EpochNotKept), ADOPTED);
     breaks(quiet().with_rules(Rules::NotSuspended), NONE_EARLIER);
+    breaks(
+        quiet().with_rules(Rules::ReleasedWhileRunning),
+        NONE_EARLIER,
+    );
     let grows = LeaseModel::lease_grows("lease doubled under a holder");
     breaks(grows.with_rules(Rules::LongerLeaseBackdated), ONE_GATE);
     breaks(quiet().with_rules(Rules::PromotedUnheld), PROMOTED_HELD);
@@ -71,5 +75,5 @@ fn naive_rules_with_long_counterexamples_are_caught() {
     breaks(quiet().with_rules(Rules::SilenceProves), ONE_LEASE);
     breaks(shrinks().with_rules(Rules::CeilingLoweredEarly), ONE_GATE);
     breaks(quiet().with_rules(Rules::ResumedWhenHeard), ONE_GATE);
-    breaks(small().with_rules(Rules::ReleasedBeforeEmpty), ONE_GATE);
+    breaks(small().with_rules(Rules::ReleasedWithOpenGate), ONE_GATE);
 }

@@ -152,6 +152,8 @@ pub(crate) struct Node {
     pub(crate) promoted: bool,
     /// Its guard keeps that PostgreSQL suspended.
     pub(crate) suspended: bool,
+    /// The processes of this released epoch still run, as a broken rule allows.
+    pub(crate) left_running: Option<Epoch>,
     /// Its holder's renewals that may still have an effect.
     pub(crate) sends: Vec<RenewalRound>,
     /// It serves without a lease, as a broken rule allows.

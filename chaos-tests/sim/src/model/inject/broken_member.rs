@@ -225,6 +225,7 @@ impl World {
             NodeEvent::Wake(..)
                 | NodeEvent::Decide(_)
                 | NodeEvent::TreeEmpty(..)
+                | NodeEvent::ProcessesExited(_)
                 | NodeEvent::Examined(_)
                 | NodeEvent::Started(_)
                 | NodeEvent::SendCommand(..)

@@ -47,6 +47,7 @@ impl World {
             n.waiting_for_disk.clear();
             n.deferred.clear();
             n.postgres = None;
+            n.exiting_until = 0;
             n.guard = Guard::default();
             self.lose_power(node);
             return self.heal_in(300, 9000, Heal::Boot(node));

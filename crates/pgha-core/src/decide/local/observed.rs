@@ -241,7 +241,7 @@ impl Local {
         self.faults.start.detail = why;
     }
 
-    /// No process of the tree is left, and the data directory has to be read again.
+    /// No process of the tree will run again, and the data directory has to be read again.
     pub fn record_exit(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
             self.wal.settled = None;
@@ -256,7 +256,7 @@ impl Local {
         self.faults.abandoned_record.record_exit();
     }
 
-    /// No process of an epoch's tree is left, and the secret of that epoch is at hand.
+    /// No process of an epoch's tree will run again, and the secret of that epoch is at hand.
     pub fn set_releasable(&mut self, releasable: Releasable) {
         self.epochs.releasable = Some(releasable);
     }

@@ -54,6 +54,9 @@ pub struct Run {
 pub struct LastRun {
     /// PostgreSQL last exited without this process asking it to.
     pub left_stopped: bool,
+    /// When the guard reported that the processes of a crashed primary will not run again, until
+    /// they have exited too. The tree counts as empty, but they still occupy the data directory.
+    pub exiting_since: Option<Mono>,
     /// The data directory was removed under the PostgreSQL that runs, or that ran last.
     pub data_removed: bool,
     /// The standby that was stopped last had run long enough to be read.

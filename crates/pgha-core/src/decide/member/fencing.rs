@@ -40,7 +40,7 @@ fn fence_without_data(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// If no process of an epoch's PostgreSQL is left, releases that epoch and never renews it again.
+/// If no process of an epoch's PostgreSQL will run again, releases that epoch and never renews it.
 fn release_lease(input: &Input<'_>, decision: &mut Decision) {
     let Some(releasable) = &input.local.epochs.releasable else {
         return;

@@ -48,6 +48,9 @@ pub(super) fn decide(input: &Input<'_>, decision: &mut Decision) {
         decision.set_state(Role::Witness, MemberState::Running, None);
     } else if !fencing::fence(input, decision) {
         reconcile(input, decision);
+        if input.local.last_run.exiting_since.is_some() {
+            decision.actions.retain(|action| !action.uses_data());
+        }
         replay_conflict::resolve(input, decision);
         delay::describe(input, decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });

@@ -154,6 +154,7 @@ fn evidence(input: &Input<'_>) -> OperationEvidence {
     OperationEvidence {
         index: input.state.operations.index,
         processes: match local.tree {
+            Tree::Empty if local.last_run.exiting_since.is_some() => Processes::Other,
             Tree::Empty if local.data_replacement_job().is_none() => Processes::None,
             Tree::Empty | Tree::Unknown => Processes::Other,
             Tree::Standby { .. } => Processes::Standby,

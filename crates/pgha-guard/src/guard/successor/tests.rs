@@ -10,10 +10,11 @@ use super::*;
 use crate::frame::{self, FrameReader};
 use crate::guard::Primary;
 use crate::guard::channel::Wake;
+use crate::guard::emptying::Emptying;
 use crate::guard::setup::Options;
 use crate::message::EmptyCause;
 use crate::take_over::Retire;
-use crate::{LeaseBoard, PrimaryEpoch, ReleaseNote, ReleaseRoute, Secret};
+use crate::{LeaseBoard, PrimaryEpoch, ReleaseRoute, Secret};
 
 const EPOCH: Epoch = Epoch(4);
 const WATCHDOG: &str = "/nowhere/watchdog";
@@ -125,10 +126,7 @@ fn each_unmet_precondition_refuses_adoption() {
             Refusal::Leaving,
         ),
         (
-            |guard| {
-                let (note, until) = (note(), Mono::NEVER);
-                guard.phase = Phase::AwaitingAck { note, until };
-            },
+            |guard| guard.phase = Phase::Emptying(Emptying::new(EmptyCause::Requested, Mono::ZERO)),
             Refusal::BeingEmptied,
         ),
         (|guard| guard.phase = Phase::Idle, Refusal::NotRunning),
@@ -139,7 +137,7 @@ fn each_unmet_precondition_refuses_adoption() {
                     tenure: PrimaryEpoch {
                         epoch: EPOCH,
                         secret: Secret::new([0; 32]),
-                        route: note().route,
+                        route: route(),
                     },
                     deadlines: pgha_core::lease::Deadlines::NEVER.into(),
                     was_standby: true,
@@ -175,19 +173,12 @@ fn each_unmet_precondition_refuses_adoption() {
     }
 }
 
-fn note() -> ReleaseNote {
-    ReleaseNote {
-        route: ReleaseRoute {
-            cluster_id: "c".into(),
-            generation: Generation(1),
-            holder: "n1".into(),
-            peers: Vec::new(),
-        },
-        epoch: EPOCH,
-        secret: Secret::new([0; 32]),
-        seen_to_fenced_us: 0,
-        seen_to_empty_us: 0,
-        cause: EmptyCause::Requested,
+fn route() -> ReleaseRoute {
+    ReleaseRoute {
+        cluster_id: "c".into(),
+        generation: Generation(1),
+        holder: "n1".into(),
+        peers: Vec::new(),
     }
 }
 

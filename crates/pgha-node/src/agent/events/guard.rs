@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::decide::Releasable;
+use pgha_core::decide::{Releasable, Tree};
 use pgha_guard::{self as guard, EmptyReport, GuardCommand, Refusal, clock};
 
 use crate::agent::execute::send_command;
@@ -76,7 +76,7 @@ impl Agent {
                 );
             }
             guard::Event::PostmasterExited { pid, status, .. } => {
-                if self.local.run.stopping.is_some() {
+                if self.local.run.stopping.is_some() || self.local.tree == Tree::Empty {
                     tracing::info!(pid, ?status, "PostgreSQL exited");
                 } else {
                     tracing::warn!(pid, ?status, "PostgreSQL exited unexpectedly");
@@ -101,7 +101,26 @@ impl Agent {
                     self.handle_tree_empty();
                 }
             }
-            guard::Event::Empty(report) => self.handle_empty_report(report),
+            guard::Event::Halted(report) => {
+                tracing::warn!(
+                    epoch = %report.epoch, fenced_us = report.seen_to_fenced_us,
+                    "PostgreSQL is down: its remaining processes are stopped, and will be killed"
+                );
+                self.handle_end(report);
+                self.local.last_run.exiting_since = Some(clock::now());
+            }
+            guard::Event::Empty(report) => {
+                tracing::info!(
+                    epoch = %report.epoch, cause = %report.cause,
+                    fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
+                    "all PostgreSQL processes have exited"
+                );
+                if self.local.last_run.exiting_since.take().is_none() {
+                    self.handle_end(report);
+                }
+                self.in_flight.stuck = false;
+                self.drop_adopted_guard();
+            }
             guard::Event::Stuck {
                 since_us,
                 processes,
@@ -110,7 +129,7 @@ impl Agent {
                 tracing::error!(
                     since_us,
                     ?processes,
-                    "PostgreSQL processes are still running after SIGKILL: the lease cannot be released yet"
+                    "PostgreSQL processes are still running after SIGKILL"
                 );
             }
             guard::Event::ReleaseFinished { epoch, outcome } => {
@@ -126,12 +145,8 @@ impl Agent {
         }
     }
 
-    fn handle_empty_report(&mut self, report: EmptyReport) {
-        tracing::info!(
-            epoch = %report.epoch, cause = %report.cause,
-            fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
-            "all PostgreSQL processes have exited"
-        );
+    /// Handles the first report that no process of PostgreSQL will run again.
+    fn handle_end(&mut self, report: EmptyReport) {
         self.local.record_failure(report.seen_at);
         self.check_failed_start();
         if report.secret.is_some() {
@@ -148,7 +163,6 @@ impl Agent {
             }
             self.secrets.take_back(report);
         }
-        self.drop_adopted_guard();
         self.handle_tree_empty();
     }
 
@@ -190,6 +204,7 @@ impl Agent {
                 // would mark a running tree as empty, and this member would report the end of its
                 // WAL while still receiving more.
                 self.guard_number += 1;
+                self.local.last_run.exiting_since = None;
                 self.handle_tree_empty();
             }
             Err(error) => {

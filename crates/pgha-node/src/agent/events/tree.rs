@@ -107,8 +107,8 @@ impl Agent {
         self.local.record_start_failure(detail, clock::now());
     }
 
-    /// Called when no PostgreSQL process is left. Discards the run's state and inspects the data
-    /// directory again.
+    /// Called when no PostgreSQL process will run again. Discards the run's state and inspects the
+    /// data directory again.
     pub(super) fn handle_tree_empty(&mut self) {
         self.last_primary_run = self.exited_primary_run();
         self.unrecorded_stop = self
