@@ -34,6 +34,14 @@ pub(crate) fn activity(pid: u32) -> Activity {
     activities.max().unwrap_or(Activity::Stopped)
 }
 
+/// As [`activity`], but much faster for a stopped process with one thread.
+pub(crate) fn activity_given(pid: u32, stat: Option<&Stat>) -> Activity {
+    match stat {
+        Some(stat) if stat.state == 'T' && stat.threads == Some(1) => Activity::Stopped,
+        Some(_) | None => activity(pid),
+    }
+}
+
 /// Whether the process was already stopped when it got its only [`send_stop`], which then stays pending.
 pub(crate) fn was_stopped_before(stat: &Stat) -> bool {
     stat.state == 'T' && is_stop_pending(stat)

@@ -13,7 +13,8 @@ use pgha_core::Mono;
 use crate::stop::{self, Activity};
 use crate::{LeaseBoard, clock, process};
 
-/// A process that waits for its disk does not stop. After this time all are killed instead.
+/// A process that waits for its disk does not stop. If no further one stops for this long, all are
+/// killed instead.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this time the remaining processes are killed at once, as some exit may hang.
 const PACING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,7 +44,8 @@ impl Halting {
         unseen.extend(std::mem::take(&mut self.pending));
         while let Some(pid) = unseen.pop() {
             // Check before listing children: only a stopped process cannot fork any more.
-            if stop::activity(pid) == Activity::Stopped {
+            if stop::activity_given(pid, process::stat(pid).as_ref()) == Activity::Stopped {
+                self.until = clock::now() + STOP_TIMEOUT;
                 self.stopped.insert(pid);
                 unseen.extend(process::children(pid).ok()?);
             } else {

@@ -83,10 +83,7 @@ impl SuspendedTree {
     fn inspect(&mut self, pid: u32) {
         let before = self.processes.remove(&pid).flatten();
         let stat = process::stat(pid);
-        let activity = match &stat {
-            Some(stat) if stat.state == 'T' && stat.threads == Some(1) => Activity::Stopped,
-            Some(_) | None => stop::activity(pid),
-        };
+        let activity = stop::activity_given(pid, stat.as_ref());
         if activity != Activity::Stopped {
             stop::send_stop_to_threads(pid);
             let was_continued = activity == Activity::Running && before.is_some();
