@@ -82,11 +82,12 @@ impl Finding {
         /// These checks rightly remember what the campaign did.
         const OF_THE_PAST: [&str; 3] = ["loss", "hiccups", "rehearsal"];
         /// Properties of a loaded test machine, of a seed, and of PostgreSQL before version 17.
-        const OF_THE_SETUP: [&str; 6] = [
+        const OF_THE_SETUP: [&str; 7] = [
             "automatic failover, with possible data loss",
             "too few standbys remain for sync.mode=strict",
             "slowest Raft store fsync",
             "longest round trip",
+            "Top usage: other files",
             "any host that can reach the gRPC port",
             "can get ahead of the replicas",
         ];
