@@ -139,7 +139,13 @@ pub(super) fn operations_agree(evidence: &Evidence<'_>) -> Result<()> {
         // A command for all members has failed if one was refused after another was done.
         let mut own = evidence.reported.operations.values();
         let has_begun = own.any(|it| invocation.is_requester(&it.by) && it.outcome == "done");
+        // After its operation, `stop` waits for the last WAL to be archived, which can fail too.
+        let says_stopped = invocation
+            .result
+            .to_string()
+            .contains("already done: PostgreSQL has stopped");
         let printed = match invocation.outcome {
+            Outcome::Failed if says_stopped => "done",
             Outcome::Failed if has_begun && operation.outcome == "refused" => continue,
             Outcome::Done => "done",
             Outcome::Refused => "refused",
