@@ -24,19 +24,18 @@ pub(super) async fn wait_for_server(
     packet: FirstPacket,
     mut declined: Option<Upstream>,
 ) -> Result<Upstream, HandshakeEnd> {
-    let started = Instant::now();
+    let mut started = Instant::now();
     let shared = handshake.shared.clone();
     let place = shared.held.join();
     let mut retry = RETRY_FIRST;
     let mut held = None;
     loop {
         let routes = shared.routes();
-        let deadline = started + routes.hold_timeout;
         let (why, again_at) = match declined.take() {
             Some(upstream) => {
                 match continue_unencrypted(&mut handshake.client, upstream, &shared).await {
                     Ok(upstream) => return Ok(upstream),
-                    Err(error) => (retry_reason(error, packet, &shared)?, Instant::now()),
+                    Err(error) => (retry_reason(error, packet, &shared)?, Some(Instant::now())),
                 }
             }
             None if handshake.client.is_pooled
@@ -44,21 +43,24 @@ pub(super) async fn wait_for_server(
             {
                 (
                     "the pooler has not switched to the new primary".to_owned(),
-                    deadline,
+                    None,
                 )
             }
             None => match plan(&shared, handshake.port, &routes, handshake.client.address()) {
-                Plan::Hold(why) => (why, deadline),
+                Plan::Hold(why) => (why, None),
                 Plan::Refuse(why) => return Err(refused(packet, READ_ONLY, why)),
-                Plan::Try(candidates) => match try_each(handshake, candidates).await {
-                    Ok(upstream) => return Ok(upstream),
-                    Err(error) => (
-                        retry_reason(error, packet, &shared)?,
-                        Instant::now() + retry,
-                    ),
-                },
+                Plan::Try(candidates) => {
+                    match try_each(handshake, candidates, &mut started).await {
+                        Ok(upstream) => return Ok(upstream),
+                        Err(error) => (
+                            retry_reason(error, packet, &shared)?,
+                            Some(Instant::now() + retry),
+                        ),
+                    }
+                }
             },
         };
+        let deadline = started + routes.hold_timeout;
         if shared.is_stopping() || Instant::now() >= deadline {
             return Err(refused(packet, CANNOT_CONNECT_NOW, why));
         }
@@ -71,7 +73,7 @@ pub(super) async fn wait_for_server(
             }
             count(&shared.stats.held_total);
         }
-        let retry_at = again_at.min(deadline);
+        let retry_at = again_at.map_or(deadline, |at| at.min(deadline));
         loop {
             tokio::select! {
                 () = place.woken() => { retry = RETRY_FIRST; break }
@@ -112,12 +114,15 @@ const fn refused(packet: FirstPacket, sqlstate: &'static str, why: String) -> Ha
     }
 }
 
+/// Time in a login queue that advances is no hold time, and is added to `held_since`.
 async fn try_each(
     handshake: &mut Handshake,
     candidates: Vec<Candidate>,
+    held_since: &mut Instant,
 ) -> Result<Upstream, AttemptError> {
     let (mut last, count) = (AttemptError::Server(String::new()), candidates.len());
     for (number, candidate) in (1..).zip(candidates) {
+        let (server, began) = (candidate.name.clone(), Instant::now());
         match attempt(
             &mut handshake.client,
             candidate,
@@ -130,6 +135,8 @@ async fn try_each(
             Err(AttemptError::Client) => return Err(AttemptError::Client),
             Err(error) => last = error,
         }
+        let answered_at = handshake.shared.answered_at.lock().get(&server).copied();
+        *held_since += answered_at.map_or_default(|at| at.duration_since(began));
     }
     Err(last)
 }

@@ -71,6 +71,24 @@ async fn a_storm_is_served_in_order_with_one_fork_for_each_client() {
 }
 
 #[tokio::test]
+async fn a_long_wait_in_the_queue_does_not_use_up_the_hold_time() {
+    let (rig, old) = (rig(), Server::start(Behavior::ForksSlowly(FORK)).await);
+    let new = Server::start(Behavior::Normal).await;
+    rig.serve(1, old.address);
+    rig.hold_for(Duration::from_secs(1));
+    let mut clients = Vec::new();
+    for _ in 0..90 {
+        clients.push(Client::begin_login(rig.read_write).await);
+    }
+    clients[40].expect_login().await;
+    rig.serve(2, new.address);
+    clients[89].expect_login().await;
+    assert_eq!(clients[89].query("held").await, "held");
+    assert_eq!(new.queries(), ["held"]);
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn logins_that_stall_keep_no_client_out() {
     let (rig, server) = (rig(), Server::start(Behavior::AcceptsEncryption).await);
     rig.serve(1, server.address);
