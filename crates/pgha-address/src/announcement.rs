@@ -85,12 +85,15 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
 
 /// When to announce an address after acquiring it. A frozen host's kernel answers for the address
 /// until it expires, and could override a single announcement.
-const ANNOUNCE_DELAYS_MS: [u64; 6] = [0, 500, 1000, 2000, 4000, 8000];
+const ANNOUNCE_DELAYS_MS: [u64; 3] = [0, 500, 1000];
+/// The announcements never end: another member may take the address during an outage of this host's
+/// network, and neighbours then keep that member's MAC address.
+const ANNOUNCE_INTERVAL_MS: u128 = 2000;
 
 /// The announcements of one address since it was taken.
 pub(crate) struct Schedule {
     began: Instant,
-    done: usize,
+    done: u128,
 }
 
 impl Schedule {
@@ -102,7 +105,8 @@ impl Schedule {
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
         let passed = now.saturating_duration_since(self.began);
         let is_due = |after: &&u64| Duration::from_millis(**after) <= passed;
-        let due = ANNOUNCE_DELAYS_MS.iter().take_while(is_due).count();
+        let due = ANNOUNCE_DELAYS_MS.iter().take_while(is_due).count() as u128;
+        let due = due + passed.as_millis() / ANNOUNCE_INTERVAL_MS;
         std::mem::replace(&mut self.done, due) < due
     }
 }
@@ -112,16 +116,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_announced_six_times() {
+    fn announcements_begin_quickly_and_go_on() {
         let began = Instant::now();
         let mut schedule = Schedule::starting_at(began);
         let mut due = Vec::new();
-        for ms in (0..60_000).step_by(100) {
+        for ms in (0..11_000).step_by(100) {
             if schedule.is_due(began + Duration::from_millis(ms)) {
                 due.push(ms);
             }
         }
-        assert_eq!(due, ANNOUNCE_DELAYS_MS);
+        assert_eq!(due, [0, 500, 1000, 2000, 4000, 6000, 8000, 10_000]);
         let mut late = Schedule::starting_at(began);
         let after = |seconds| began + Duration::from_secs(seconds);
         assert!(late.is_due(after(3)));
