@@ -78,7 +78,7 @@ pub(crate) fn pagerduty(messages: &[Message], routing_key: &str) -> Value {
     json!({
         "routing_key": routing_key,
         "event_action": action,
-        "dedup_key": short(format!("pgha/{}/{}", message.cluster, message.subject), KEY_MAX),
+        "dedup_key": short(format!("pgha/{}/{}", message.cluster_id, message.subject), KEY_MAX),
         "payload": {
             "summary": short(heading(messages), SUMMARY_MAX),
             "source": message.cluster,
@@ -127,6 +127,11 @@ mod tests {
             of(Topic::Solved("member n3".to_owned())),
         );
         assert_eq!(began["dedup_key"], ended["dedup_key"]);
+        let key = began["dedup_key"].as_str().expect("text");
+        assert!(
+            key.starts_with("pgha/5a/"),
+            "another cluster may have the same name"
+        );
         assert_eq!(
             [&began["event_action"], &ended["event_action"]],
             ["trigger", "resolve"]

@@ -72,6 +72,9 @@ pub struct Message {
     /// Identifies duplicates, which occur if the sender fails before it records the delivery.
     pub id: String,
     pub cluster: String,
+    /// Tells clusters with the same name apart.
+    #[serde(skip)]
+    pub cluster_id: String,
     pub kind: NotificationKind,
     /// Identical for the start and the end of one problem.
     pub subject: String,
@@ -85,8 +88,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// The message for a notification. `id` is unique within the cluster.
-    pub fn new(cluster: &str, id: String, notification: &Notification) -> Self {
+    /// The message for a notification. `index` is unique within the cluster.
+    pub fn new(cluster: &str, cluster_id: &str, index: u64, notification: &Notification) -> Self {
         let (subject, stage) = match &notification.about {
             Topic::Primary(epoch) => (format!("epoch {epoch}"), Stage::Happened),
             Topic::Loss(epoch) => (format!("loss of epoch {epoch}"), Stage::Happened),
@@ -95,8 +98,9 @@ impl Message {
             Topic::Solved(name) => (name.clone(), Stage::Ended),
         };
         Self {
-            id,
+            id: format!("{cluster_id}/{index}"),
             cluster: cluster.to_owned(),
+            cluster_id: cluster_id.to_owned(),
             kind: notification.about.kind(),
             subject,
             stage,
@@ -155,6 +159,9 @@ pub enum SendError {
     /// The receiver rejects this message permanently.
     #[error("{0}")]
     Refused(String),
+    /// These recipients were rejected, and the others have the messages.
+    #[error("not delivered to {0}")]
+    Incomplete(String),
 }
 
 impl Target {
@@ -182,7 +189,7 @@ pub(crate) mod tests {
             text: text.to_owned(),
             hint: "start it".to_owned(),
         };
-        Message::new("<main> & \"co\"", "5a/17".to_owned(), &notification)
+        Message::new("<main> & \"co\"", "5a", 17, &notification)
     }
 
     #[test]

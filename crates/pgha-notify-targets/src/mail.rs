@@ -4,12 +4,14 @@ use std::error::Error as _;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use lettre::address::Envelope;
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::{SmtpConnection, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::response::Category;
 use lettre::{SmtpTransport, Transport};
 
 use crate::{Message, RESPONSE_TIMEOUT, SendError, heading, trust};
@@ -53,18 +55,51 @@ impl Mail {
         let mail = mail
             .body(texts.join("\n\n"))
             .map_err(|error| failed("could not build the email: ", &error))?;
-        let server = format!("{}:{}: ", self.host, self.port);
-        let sent = match &self.ca_file {
-            Some(path) => self.send_with_ca_file(&mail, path),
-            None => self.send_with_system_roots(&mail),
+        let (content, all) = (mail.formatted(), mail.envelope());
+        let Err(rejected) = self.deliver(all, &content)? else {
+            return Ok(());
         };
-        match sent.map_err(|error| failed(&server, &error))? {
-            Ok(()) => Ok(()),
-            Err(error) if is_timeout(&error) => {
-                let text = format!("no response within {} s", RESPONSE_TIMEOUT.as_secs());
-                Err(failed(&server, &text))
+        // The library gives up at the first recipient that the server rejects.
+        let mut errors = Vec::new();
+        for recipient in all.to() {
+            let envelope = Envelope::new(all.from().cloned(), vec![recipient.clone()]);
+            let envelope = envelope.map_err(|error| failed("", &error))?;
+            if let Err(error) = self.deliver(&envelope, &content)? {
+                errors.push(format!("{recipient}: {error}"));
             }
-            Err(error) => Err(failed(&server, &error_chain(&error))),
+        }
+        match errors.len() {
+            0 => Ok(()),
+            count if count == all.to().len() => Err(SendError::Failed(rejected)),
+            _ => Err(SendError::Incomplete(errors.join("; "))),
+        }
+    }
+
+    /// Makes one delivery. The inner error says that the server has rejected an address.
+    fn deliver(
+        &self,
+        envelope: &Envelope,
+        content: &[u8],
+    ) -> Result<Result<(), String>, SendError> {
+        let at_server = |what: &str| format!("{}:{}: {what}", self.host, self.port);
+        let sent = match &self.ca_file {
+            Some(path) => self.send_with_ca_file(envelope, content, path),
+            None => self.send_with_system_roots(envelope, content),
+        };
+        let Err(error) = sent.map_err(|error| SendError::Failed(at_server(&error)))? else {
+            return Ok(Ok(()));
+        };
+        let text = at_server(&match is_timeout(&error) {
+            true => format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
+            false => error_chain(&error),
+        });
+        // These are the codes 55x (RFC 5321, 4.2.3).
+        let is_about_mail = error
+            .status()
+            .is_some_and(|it| it.category == Category::MailSystem);
+        match error.is_permanent() && is_about_mail {
+            true => Ok(Err(text)),
+            false => Err(SendError::Failed(text)),
         }
     }
 
@@ -72,7 +107,8 @@ impl Mail {
     /// server's.
     fn send_with_system_roots(
         &self,
-        mail: &lettre::Message,
+        envelope: &Envelope,
+        content: &[u8],
     ) -> Result<Result<(), SmtpError>, String> {
         let tls = if self.tls {
             let parameters = TlsParameters::builder(self.host.clone());
@@ -94,14 +130,15 @@ impl Mail {
         if let Some(login) = self.credentials() {
             transport = transport.credentials(login);
         }
-        Ok(transport.build().send(mail).map(drop))
+        Ok(transport.build().send_raw(envelope, content).map(drop))
     }
 
     /// Sends the mail, trusting `ca_file`. The library cannot do that check, so it happens after
     /// the handshake and before the password or mail is sent.
     fn send_with_ca_file(
         &self,
-        mail: &lettre::Message,
+        envelope: &Envelope,
+        content: &[u8],
         ca_file: &Path,
     ) -> Result<Result<(), SmtpError>, String> {
         let parameters = TlsParameters::builder(self.host.clone())
@@ -129,14 +166,19 @@ impl Mail {
         if let Some(chain) = chain {
             trust::check(ca_file, &self.host, &chain)?;
         }
-        Ok(self.submit(&mut server, mail))
+        Ok(self.submit(&mut server, envelope, content))
     }
 
-    fn submit(&self, server: &mut SmtpConnection, mail: &lettre::Message) -> Result<(), SmtpError> {
+    fn submit(
+        &self,
+        server: &mut SmtpConnection,
+        envelope: &Envelope,
+        content: &[u8],
+    ) -> Result<(), SmtpError> {
         if let Some(login) = self.credentials() {
             server.auth(&[Mechanism::Plain, Mechanism::Login], &login)?;
         }
-        server.send(mail.envelope(), &mail.formatted())?;
+        server.send(envelope, content)?;
         // The mail has been accepted, even if `QUIT` fails.
         let _ = server.quit();
         Ok(())

@@ -71,7 +71,8 @@ fn mail_and_requests_arrive_with_every_character() {
 - {{name: never, webhook: 'https://localhost:{web}/422', ca_file: {ca}}}
 - {{name: stranger, webhook: 'https://localhost:{web}/204'}}
 - {{name: locked out, mail: a@example.com, server: 'localhost:{mail}', user: pgha, password: wrong, ca_file: {ca}}}
-- {{name: moved, webhook: 'https://localhost:{web}/301', ca_file: {ca}}}",
+- {{name: moved, webhook: 'https://localhost:{web}/301', ca_file: {ca}}}
+- {{name: left, mail: [gone@example.com, dba@example.com], server: 'localhost:{mail}', user: pgha, password: pass word, ca_file: {ca}}}",
         mail = ports["mail"],
         web = ports["web"],
         ca = directory.path().join("ca.crt").display(),
@@ -90,8 +91,7 @@ fn mail_and_requests_arrive_with_every_character() {
         ),
         notification(Topic::Primary(Epoch(3)), "n2 is primary"),
     ];
-    let messages =
-        messages.map(|notification| Message::new("main", "5a/17".to_owned(), &notification));
+    let messages = messages.map(|notification| Message::new("main", "5a", 17, &notification));
 
     send(&targets[0], &messages).expect("taken");
     let mail = sink.next();
@@ -109,6 +109,17 @@ fn mail_and_requests_arrive_with_every_character() {
     let body = mail["body"].as_str().expect("text").replace("\r\n", "\n");
     let begin = format!("{line}\n2026-12-24T18:00:00Z\n-> start it\n\nn2 is primary");
     assert!(body.starts_with(&begin), "{body}");
+
+    let left = send(&targets[8], &messages).expect_err("one is gone");
+    let is_named = |why: &str| why.starts_with("gone@example.com: ") && why.contains("550");
+    assert!(
+        matches!(&left, SendError::Incomplete(why) if is_named(why)),
+        "{left}"
+    );
+    assert_eq!(
+        sink.next()["readers"],
+        serde_json::json!(["dba@example.com"])
+    );
 
     send(&targets[1], &messages[..1]).expect("taken");
     let post = sink.next();

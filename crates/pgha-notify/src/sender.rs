@@ -126,6 +126,10 @@ async fn send_pending(node: &Node, target: &Target) -> Result<(), Unsent> {
                 refusal = Some(why);
                 (due[0].0, true)
             }
+            Err(error @ SendError::Incomplete(_)) => {
+                refusal = Some(error.to_string());
+                (due[target.batch_size(&messages) - 1].0, true)
+            }
             Err(error) => return Err(error.into()),
         }
     } else {
@@ -162,7 +166,7 @@ fn pending_messages(
     let wanted =
         unsent.filter(|(_, notification)| target.events.contains(&notification.about.kind()));
     let messages = wanted.map(|(index, notification)| {
-        let message = Message::new(cluster, format!("{id}/{index}"), notification);
+        let message = Message::new(cluster, id, *index, notification);
         (*index, message)
     });
     messages.collect()
@@ -191,6 +195,7 @@ async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
     let message = |stage| Message {
         id: format!("test/{}/{stage}", at.as_millisecond()),
         cluster: node.config.cluster.clone(),
+        cluster_id: cluster_id(node),
         kind: NotificationKind::Problem,
         subject: "test".to_owned(),
         stage,
@@ -255,6 +260,11 @@ fn is_outage_reporter(node: &Node, joined: &Joined) -> bool {
     others.all(|(name, _)| *name > node.config.name)
 }
 
+fn cluster_id(node: &Node) -> String {
+    let state = node.joined().map(|joined| joined.raft.state());
+    state.map_or_default(|it| it.borrow().state.cluster_id.as_str().to_owned())
+}
+
 fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
     let (stage, text, hint) = match is_over {
         true => (Stage::Ended, "quorum restored", ""),
@@ -266,6 +276,7 @@ fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
     Message {
         id: format!("{}/{since}/{stage}", node.config.name),
         cluster: node.config.cluster.clone(),
+        cluster_id: cluster_id(node),
         kind: NotificationKind::Problem,
         subject: "quorum".to_owned(),
         stage,
