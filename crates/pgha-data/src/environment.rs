@@ -5,6 +5,12 @@ use std::path::Path;
 
 /// Prefixes of variables that configure an HA manager, and so may hold its secrets.
 const MANAGER_PREFIXES: [&str; 5] = ["PGHA_", "PATRONI_", "POSTGRES_", "REPLICATION_", "ETCD"];
+/// libpq's variables (manual, "Environment Variables") would apply to replication and to foreign
+/// servers.
+const LIBPQ_PREFIXES: &str = "PGAPPNAME PGCHANNELBINDING PGCLIENTENCODING PGCONNECT_TIMEOUT PGDATA \
+    PGDATESTYLE PGGEQO PGGSS PGHOST PGKRBSRVNAME PGLOADBALANCEHOSTS PGLOCALEDIR PGMAXPROTOCOLVERSION \
+    PGMINPROTOCOLVERSION PGOAUTH PGOPTIONS PGPASS PGPORT PGREQUIRE PGSERVICE PGSSL PGSYSCONFDIR \
+    PGTARGETSESSIONATTRS PGTZ PGUSER";
 const WITHHELD: [&str; 9] = [
     // Passwords of PostDock's image.
     "CHECK_PASSWORD",
@@ -35,14 +41,10 @@ pub fn postgres_environment(data_dir: &Path) -> BTreeMap<String, String> {
 
 /// Whether PostgreSQL gets this variable of the sidecar's environment.
 pub fn is_inherited(name: &str) -> bool {
-    // `PGPASSWORD`, `PGSSLMODE` and the like would apply to replication and to foreign servers.
-    let is_libpq = name.starts_with("PG")
-        && !["PG_", "PGBACKREST_", "PGPROBACKUP_"]
-            .iter()
-            .any(|prefix| name.starts_with(prefix));
-    !is_libpq
-        && !WITHHELD.contains(&name)
-        && !MANAGER_PREFIXES.iter().any(|it| name.starts_with(it))
+    let mut prefixes = MANAGER_PREFIXES
+        .into_iter()
+        .chain(LIBPQ_PREFIXES.split(' '));
+    !WITHHELD.contains(&name) && !prefixes.any(|it| name.starts_with(it))
 }
 
 #[cfg(test)]
@@ -56,6 +58,7 @@ mod tests {
             "WALG_S3_PREFIX",
             "PGBACKREST_REPO1_S3_KEY",
             "PG_OOM_ADJUST_FILE",
+            "PGARCHIVE",
             "https_proxy",
         ] {
             assert!(is_inherited(name), "{name}");
@@ -64,6 +67,7 @@ mod tests {
             "PGHA_SECRET",
             "PGPASSWORD",
             "PGPORT",
+            "PGDATABASE",
             "REPLICATION_PASSWORD",
         ] {
             assert!(!is_inherited(name), "{name}");
