@@ -185,6 +185,11 @@ pub async fn handle_request(
             true => Sizes::Host,
             false => Sizes::Postgres,
         },
+        // Without it, the trial would leave out the parameters that load libraries.
+        require_secret: monitor
+            .node
+            .joined()
+            .is_some_and(|joined| joined.raft.state().borrow().state.settings.require_secret),
         ..Settings::default()
     });
     examine_local(monitor, changed.as_ref()).await
