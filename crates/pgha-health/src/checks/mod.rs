@@ -52,6 +52,14 @@ pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
 
 /// Runs the checks that share a session. Returns when the session fails.
 pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
+    let failing = session.database_error().map(|error| Finding {
+        text: format!("PostgreSQL answers with an error in {error}"),
+        hint:
+            "after a package upgrade, run `ALTER EXTENSION ... UPDATE` as the first statement of a \
+               session in each database; otherwise see PostgreSQL's log"
+                .to_owned(),
+    });
+    monitor.node.findings.set("databases", failing);
     let Err(error) = tokio::select! {
         failed = poll_sessions(monitor, session) => failed,
         failed = external_replication::watch(monitor, session) => failed,

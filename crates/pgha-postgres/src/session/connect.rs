@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pgha_data::Version;
 use pgha_data::config::quote_literal;
+use tokio::task::AbortHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
@@ -19,6 +20,9 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Effectively no timeout for the setup queries: the timeout of `connect` covers them.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// How long a session stays in `template1` because the other databases answer with errors.
+const LAST_RESORT_TIME: Duration = Duration::from_secs(30);
 
 /// Databases that `initdb` creates and that allow connections, in order of preference. Users may
 /// drop, rename or close them.
@@ -48,13 +52,30 @@ impl Session {
             Err(error) if is_database_unavailable(&error) || error.is_system_error() => {}
             opened => return opened,
         }
-        let session = Self::open_in(second, role, options).await?;
+        let mut session = Self::open_in(second, role, options).await?;
         // CREATE DATABASE fails while a session is connected to the template, so move to another
         // database.
-        match session.other_database().await? {
-            Some(database) => Self::open_in(&database, role, options).await,
-            None => Ok(session),
+        let Some(database) = session.other_database().await? else {
+            return Ok(session);
+        };
+        match Self::open_in(&database, role, options).await {
+            // The server is alive, and only a primary can repair such a database.
+            Err(error) if error.is_system_error() => {
+                session.database_error = Some(format!("database \"{database}\": {error}"));
+                let connection = session.connection.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(LAST_RESORT_TIME).await;
+                    connection.inspect(AbortHandle::abort);
+                });
+                Ok(session)
+            }
+            opened => opened,
         }
+    }
+
+    /// The error that keeps this session in `template1`.
+    pub fn database_error(&self) -> Option<&str> {
+        self.database_error.as_deref()
     }
 
     async fn other_database(&self) -> Result<Option<String>, SessionError> {
@@ -103,13 +124,14 @@ impl Session {
             .connect(NoTls)
             .await
             .map_err(SessionError::from_connect)?;
-        tokio::spawn(async move {
+        let connection = tokio::spawn(async move {
             // The next statement detects the lost connection; the error is logged once here.
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "connection to the local PostgreSQL closed");
             }
         });
-        let session = Self::from_client(client, options.clone(), (role, database)).await?;
+        let mut session = Self::from_client(client, options.clone(), (role, database)).await?;
+        session.connection = Some(connection.abort_handle());
         session.pin_settings(SETUP_TIMEOUT).await?;
         Ok(session)
     }
@@ -152,6 +174,8 @@ impl Session {
             databases: DatabaseNames::default(),
             cancelling: Mutex::new(None),
             prepared: Mutex::default(),
+            connection: None,
+            database_error: None,
         };
         session.version = session.query_version().await?;
         Ok(session)

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_data::Version;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -87,6 +87,9 @@ pub struct Session {
     cancelling: Mutex<Option<JoinHandle<()>>>,
     /// The names of the statements that PostgreSQL has prepared.
     prepared: Mutex<BTreeSet<&'static str>>,
+    /// The task that serves the connection.
+    connection: Option<AbortHandle>,
+    database_error: Option<String>,
 }
 
 impl Session {

@@ -115,6 +115,21 @@ fn works_without_the_postgres_database() {
         ensure_roles(&on_a).await;
         execute(&client, "CREATE DATABASE other").await;
 
+        // As with an outdated extension, new sessions in the remaining database get an error.
+        let map = "SELECT format('%s/base/%s/pg_filenode.map', current_setting('data_directory'), oid) \
+                   FROM pg_database WHERE datname = 'app'";
+        let map: String = value(&client, map).await;
+        std::fs::rename(&map, format!("{map}.away")).unwrap();
+        let mut in_template = a.session().await;
+        assert!(!in_template.probe(LIMIT).await.unwrap().in_recovery);
+        let error = in_template.database_error().unwrap();
+        assert!(
+            error.contains("\"app\"") && error.contains("pg_filenode.map"),
+            "{error}"
+        );
+        drop(in_template);
+        std::fs::rename(format!("{map}.away"), &map).unwrap();
+
         fail_over(&mut a, on_a).await;
     });
 }
