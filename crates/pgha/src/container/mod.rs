@@ -21,6 +21,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use pgha_data::config::LocalNetworks;
 use pgha_runtime::environment::hidden;
 
 use arguments::Invocation;
@@ -131,7 +132,9 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
     let wanted = arguments::classify_parameters(given, variables.is_standalone())?;
     limits.extend(wanted.access);
     access::apply(&limits, &mut variables, &member_dir, port)?;
-    let mut settings = variables.sidecar_env(&member_dir, secret.as_deref(), port, &wanted.shared);
+    let addresses = Vec::from_iter(LocalNetworks::read()?.hosts.iter().map(|it| it.addr()));
+    let (secret, shared) = (secret.as_deref(), &wanted.shared);
+    let mut settings = variables.sidecar_env(&member_dir, secret, port, shared, &addresses);
     if !wanted.rules.is_empty() {
         if variables.get(HBA_VARIABLE).is_some() {
             bail!(

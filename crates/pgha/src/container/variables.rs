@@ -1,6 +1,7 @@
 //! Maps the environment variables of the official image to pgha's.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -203,15 +204,24 @@ impl Variables {
         secret_file: Option<&Path>,
         port: u16,
         shared: &BTreeMap<String, String>,
+        addresses: &[IpAddr],
     ) -> BTreeMap<String, String> {
         let mut settings = self.0.clone();
         for name in ["POSTGRES_PASSWORD", SHARED_VOLUME, "PGDATA", "PGPORT"] {
             settings.remove(name);
         }
-        // A standalone server is reachable only through its application port.
+        let has_ipv4 = addresses.iter().any(|it| it.is_ipv4() && !it.is_loopback());
+        let has_ipv6 = addresses.iter().any(
+            |it| matches!(it, IpAddr::V6(it) if !it.is_loopback() && !it.is_unicast_link_local()),
+        );
+        // `[::]` also accepts IPv4.
+        let public = if has_ipv6 { "[::]" } else { "0.0.0.0" };
         let ip = match self.is_standalone() {
+            // A standalone server is reachable only through its application port.
             true => "127.0.0.1",
-            false => "0.0.0.0",
+            // Members must agree on one family, to have one address each.
+            false if has_ipv4 => "0.0.0.0",
+            false => public,
         };
         let user = self.user().to_owned();
         let postgres = format!("{ip}:{}", port.wrapping_add(1));
@@ -227,7 +237,8 @@ impl Variables {
             ("PGHA_DATA_DIR", shown(&member_dir.directory)),
             ("PGHA_NAME", member_dir.name.clone()),
             ("PGHA_LISTEN", Some(format!("{ip}:7400"))),
-            ("PGHA_PROXY_RW", Some(format!("0.0.0.0:{port}"))),
+            ("PGHA_PROXY_RW", Some(format!("{public}:{port}"))),
+            ("PGHA_HTTP_LISTEN", has_ipv6.then(|| "[::]:8008".to_owned())),
             ("PGHA_PG_LISTEN", Some(postgres)),
             ("PGHA_PG_SOCKET_DIR", shown(&self.sockets())),
             ("PGHA_PG_LOCAL_TRUST", Some("true".to_owned())),

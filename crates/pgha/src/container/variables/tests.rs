@@ -9,13 +9,22 @@ fn variables(given: &[(&str, &str)]) -> anyhow::Result<Variables> {
 }
 
 fn settings(given: &[(&str, &str)]) -> BTreeMap<String, String> {
+    settings_at("127.0.0.1 ::1 fe80::1 10.0.0.1", given)
+}
+
+fn settings_at(addresses: &str, given: &[(&str, &str)]) -> BTreeMap<String, String> {
+    let addresses = Vec::from_iter(
+        addresses
+            .split(' ')
+            .map(|it| it.parse().expect("an address")),
+    );
     let member_dir = MemberDir {
         directory: "/data/member-1".into(),
         name: Some("member-1".to_owned()),
     };
     let shared = BTreeMap::from([("max_connections".to_owned(), "50".to_owned())]);
     let given = variables(given).expect("variables");
-    given.sidecar_env(&member_dir, None, given.port(), &shared)
+    given.sidecar_env(&member_dir, None, given.port(), &shared, &addresses)
 }
 
 #[test]
@@ -59,6 +68,19 @@ fn pgha_variables_take_precedence_and_members_listen_on_all_addresses() {
     assert_eq!(found["PGHA_PG_LISTEN"], "0.0.0.0:6001");
     let initial = "member_ttl=2min\npostgres.parameters.max_connections=50";
     assert_eq!(found["PGHA_INITIAL"], initial);
+}
+
+#[test]
+fn ports_listen_on_ipv6_if_the_container_has_it() {
+    for (addresses, members) in [
+        ("127.0.0.1 fd00::1", "[::]"),
+        ("10.0.0.1 fd00::1", "0.0.0.0"),
+    ] {
+        let found = settings_at(addresses, &[("PGHA_DISCOVER", "db:7400")]);
+        assert_eq!(found["PGHA_PROXY_RW"], "[::]:5432");
+        assert_eq!(found["PGHA_HTTP_LISTEN"], "[::]:8008");
+        assert_eq!(found["PGHA_LISTEN"], format!("{members}:7400"));
+    }
 }
 
 #[test]
