@@ -26,6 +26,7 @@ mod failover;
 mod forked_timelines;
 mod formation;
 mod guide;
+mod habits;
 mod harness;
 mod helpers;
 mod hiccups;

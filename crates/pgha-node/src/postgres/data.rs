@@ -11,7 +11,8 @@ use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{
-    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, restored, rewound_to, timeline,
+    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, manual_start, modes, restored,
+    rewound_to, timeline,
 };
 
 use super::LocalPostgres;
@@ -67,6 +68,12 @@ impl LocalPostgres {
     /// partly removed directory is its own. Blocks on subprocesses: do not call it on the runtime's
     /// threads.
     pub fn inspect(&self, primary_run: Option<&PrimaryRun>, ran: bool) -> Inspection {
+        modes::repair(&self.layout);
+        if primary_run.is_some()
+            && let Err(error) = manual_start::prevent_commits(&self.layout.data_dir)
+        {
+            tracing::warn!(%error, "could not keep a manual start from acknowledging commits");
+        }
         let mut data = self.inspect_with_retries(ran);
         if let Data::Cluster(cluster) = &mut data {
             cluster.stopped_epoch = self.stopped_epoch(cluster);

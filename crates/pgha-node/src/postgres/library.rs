@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_data::files::blocking_io;
+use pgha_data::manual_start::prevent_restart;
 use pgha_guard::preload;
 use pgha_postgres::session::{LoginOutcome, try_login};
 use pgha_proxy::Postmaster;
@@ -50,6 +51,10 @@ impl LocalPostgres {
                 if let Ok(postmaster) = blocking_io(|| Postmaster::connect(&inbox))
                     && postmaster.test_login().await.is_ok()
                 {
+                    let prevented = blocking_io(|| prevent_restart(&self.layout.data_dir));
+                    if let Err(error) = prevented {
+                        tracing::warn!(%error, "could not keep `pg_ctl restart` from working");
+                    }
                     return postmaster;
                 }
                 sleep(RETRY_DELAY).await;

@@ -8,17 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pgha_core::decide::{Data, Upstream};
 use pgha_core::{Epoch, TimelineId};
 use pgha_data::config::{
     ManagedSettings, PostgresCommand, StartError, StartOptions, UserParameters, changed_argument,
-    check_no_unfinished_job, postgres_command,
+    check_no_unfinished_job, is_started_by_pgha, postgres_command,
 };
-use pgha_data::control::StandbyMinimums;
+use pgha_data::control::{ClusterState as ControlState, StandbyMinimums};
 use pgha_data::environment::postgres_environment;
-use pgha_data::postmaster::remove_corrupt_lock_files;
+use pgha_data::files::blocking_io;
+use pgha_data::postmaster::{remove_corrupt_lock_files, running_postmaster};
+use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
-    ControlData, IGNORED_PID, own_config, prepare_primary, prepare_standby, rewound_to,
+    ControlData, IGNORED_PID, own_config, own_logs, prepare_primary, prepare_standby, rewound_to,
     stale_postmaster_pid, tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
@@ -31,6 +35,8 @@ use super::{LocalPostgres, Worker};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a child that the earlier sidecar was spawning may still hold that sidecar's sockets.
 const OLD_SIDECAR_TIMEOUT: Duration = Duration::from_millis(300);
+/// A postmaster kills the children that ignore its immediate shutdown after 5 seconds.
+const FOREIGN_STOP_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 impl Worker {
@@ -44,6 +50,36 @@ impl Worker {
     ) -> anyhow::Result<()> {
         let _directory = self.directory().await?;
         send_start(self.plan_start(role, recovery).await?)
+    }
+
+    /// `pg_resetwal` records `wal_level = minimal`, with which no standby starts. A run in
+    /// single-user mode records the real level. Only for the cluster's only data: the new WAL begins
+    /// beyond the old, so in an election it would beat a replica that has every commit.
+    pub async fn accept_wal_reset(&self) -> anyhow::Result<()> {
+        let _directory = self.directory().await?;
+        let (installation, layout) = (self.server().installation(), &self.server().layout);
+        blocking_io(|| {
+            check_no_unfinished_job(layout)?;
+            let control = ControlData::read(&installation, &layout.data_dir)?;
+            if control.wal_level != "minimal" || control.state != ControlState::ShutDown {
+                return Ok(());
+            }
+            tracing::warn!(
+                "starting data whose WAL was reset: dump it, and restore it into a new cluster"
+            );
+            prepare_primary(&layout.data_dir)?;
+            // A lower level would be refused if there is a logical slot.
+            let output = PrivatePostmaster::default()
+                .log_to_stderr()
+                .set("wal_level", "logical")
+                .recover_single_user(&installation, &layout.data_dir)?;
+            let log = String::from_utf8_lossy(output.stderr.trim_ascii());
+            ensure!(
+                output.status.success(),
+                "could not start after pg_resetwal: {log}"
+            );
+            Ok(())
+        })
     }
 
     /// Plans a start without a WAL receiver, as the data is compared first. Only rewound data
@@ -88,6 +124,8 @@ fn plan(
     // Check this first: a file that is changed during a rewind is lost, or ends up in its result.
     check_no_unfinished_job(&server.layout)?;
     server.check_library()?;
+    server.stop_foreign_server()?;
+    server.restore_logs();
     let data_dir = &server.layout.data_dir;
     tablespaces::require_all(data_dir, server.installation().version.major)
         .map_err(anyhow::Error::msg)?;
@@ -146,6 +184,39 @@ fn plan(
 }
 
 impl LocalPostgres {
+    /// Puts back the logs that were moved out of the way of a rewind or re-clone.
+    pub(super) fn restore_logs(&self) {
+        if let Err(error) = own_logs::restore(&self.layout) {
+            tracing::warn!(%error, "could not move the logs back into the data directory yet");
+        }
+    }
+
+    /// Stops a server that an operator has started on this member's data. Its shutdown is immediate,
+    /// because a fast one would make the commits that wait for a standby visible.
+    pub(super) fn stop_foreign_server(&self) -> anyhow::Result<()> {
+        let data_dir = &self.layout.data_dir;
+        let is_foreign = |pid: &u32| {
+            // Single-user mode has no clients, and may be a repair that takes hours.
+            arguments_of(*pid).is_ok_and(|args| {
+                !is_started_by_pgha(&args) && args.first().is_none_or(|it| it != "--single")
+            })
+        };
+        let Some(pid) = running_postmaster(data_dir).filter(is_foreign) else {
+            return Ok(());
+        };
+        tracing::error!(pid, "stopping a PostgreSQL server that pgha did not start");
+        kill(Pid::from_raw(pid.cast_signed()), Signal::SIGQUIT)?;
+        let until = clock::now() + FOREIGN_STOP_TIMEOUT;
+        while running_postmaster(data_dir) == Some(pid) {
+            ensure!(
+                clock::now() < until,
+                "a PostgreSQL server that pgha did not start (PID {pid}) does not stop: kill it"
+            );
+            std::thread::sleep(RETRY_DELAY);
+        }
+        Ok(())
+    }
+
     /// PostgreSQL's command line.
     pub(super) fn command(
         &self,
@@ -213,11 +284,7 @@ impl LocalPostgres {
             "data directory {} has been replaced since PostgreSQL started",
             data_dir.display()
         );
-        let running = fs::read(format!("/proc/{postmaster}/cmdline"))?;
-        let running = running.split(|byte| *byte == 0).skip(1);
-        let running: Vec<String> = running
-            .map(|arg| String::from_utf8_lossy(arg).into_owned())
-            .collect();
+        let running = arguments_of(postmaster)?;
         let minimums = ControlData::read(&self.installation(), data_dir)?.standby_minimums;
         let command = self.command(Some(minimums), UserParameters::default())?;
         if let Some(name) = changed_argument(&running, &command) {
@@ -235,6 +302,14 @@ impl LocalPostgres {
         );
         Ok(())
     }
+}
+
+fn arguments_of(pid: u32) -> std::io::Result<Vec<String>> {
+    let line = fs::read(format!("/proc/{pid}/cmdline"))?;
+    let args = line.split(|byte| *byte == 0).skip(1);
+    Ok(args
+        .map(|arg| String::from_utf8_lossy(arg).into_owned())
+        .collect())
 }
 
 fn listen_addresses(ip: IpAddr) -> String {

@@ -130,7 +130,15 @@ impl Agent {
             drop(exclusive);
             blocking_io(|| worker.server().refresh_access(&state.state));
             let send_start = |start| Ok(guard.send(&GuardCommand::Start(start))?);
-            if let Err(error) = worker.start(role, recovery, send_start).await {
+            let started = async {
+                let is_only =
+                    state.state.data_members().count() == 1 && state.state.source.is_none();
+                if is_only && matches!(role, StartRole::Standby { .. }) {
+                    worker.accept_wal_reset().await?;
+                }
+                worker.start(role, recovery, send_start).await
+            };
+            if let Err(error) = started.await {
                 let _ = events.send(Event::StartFailed(number, format!("{error:#}")));
             }
         });

@@ -7,10 +7,11 @@ use pgha_core::decide::{JobDone, may_rewind_unsaved};
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{Epoch, Lsn, MemberName};
+use pgha_data::config::setting_in_files;
 use pgha_data::existing::keep_rules_of_plain_source;
 use pgha_data::files::{blocking_io, remove_durably};
 use pgha_data::swap::COPIED_FILE;
-use pgha_data::{ControlData, own_config, restored, shadow_directory};
+use pgha_data::{ControlData, own_config, own_logs, restored, shadow_directory};
 use pgha_guard::clock;
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOutcome, RewindOptions};
@@ -21,7 +22,7 @@ use super::source::{QUERY_TIMEOUT, options, password};
 use super::space::check_clone_space;
 use super::{JobContext, discard};
 
-/// Runs a job that would replace the member's configuration files with those of its source.
+/// Runs a job that would replace the member's configuration files and logs with those of its source.
 pub(super) async fn keeping_config(
     context: &JobContext,
     job: impl Future<Output = anyhow::Result<JobDone>>,
@@ -34,7 +35,16 @@ pub(super) async fn keeping_config(
     {
         tracing::warn!(%error, "could not save this member's configuration files: it gets those of its source");
     }
+    blocking_io(|| server.stop_foreign_server())?;
+    let (installation, data_dir) = (server.installation(), &server.layout.data_dir);
+    if let Some(logs) =
+        setting_in_files(&installation, data_dir, "log_directory", QUERY_TIMEOUT).await
+        && let Err(error) = blocking_io(|| own_logs::save(&server.layout, logs.as_ref()))
+    {
+        tracing::warn!(%error, "could not save the logs in the data directory");
+    }
     let done = Box::pin(job).await;
+    blocking_io(|| server.restore_logs());
     if let Err(error) = blocking_io(|| own_config::restore(&server.layout, data)) {
         tracing::warn!(%error, "could not restore this member's configuration files yet");
     }

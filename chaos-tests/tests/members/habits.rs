@@ -1,0 +1,110 @@
+//! What operators and their platforms do to a plain server does no harm under pgha.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use pgha_harness::{Cluster, ClusterOptions, plain, process};
+
+use crate::helpers::{
+    TIMEOUT, finish_converged, kill_primary, path_string, until_logged, until_value,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pg_ctl_group_write_and_a_rewind_do_no_harm() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(3).with_secret().asynchronous();
+    let options = options.initial("postgres.parameters.logging_collector", "on");
+    let mut cluster = Cluster::start_with(options).await?;
+    let primary = cluster.primary().await?;
+    let port = cluster.read_write(&primary)?;
+    port.run("CREATE TABLE notes (note text)").await?;
+    a_rewind_keeps_the_log_after_group_write(&mut cluster).await?;
+    pg_ctl_starts_no_primary(&mut cluster).await?;
+    finish_converged(cluster).await
+}
+
+async fn a_rewind_keeps_the_log_after_group_write(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let primary = cluster.primary().await?;
+    let data = cluster.member(&primary)?.postgres_directory();
+    let (inode, server) = (data.metadata()?.ino(), cluster.direct(&primary)?);
+    let has_words = || {
+        let mut files = fs::read_dir(data.join("log"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        files.any(|it| fs::read_to_string(it.path()).is_ok_and(|log| log.contains("last words")))
+    };
+    server
+        .run("DO $$ BEGIN RAISE LOG 'last %', 'words'; END $$")
+        .await?;
+    pgha_harness::wait::until_true("the log line", TIMEOUT, has_words).await?;
+    // A commit that no replica gets makes the rewind necessary.
+    let senders: Vec<i32> = server
+        .value("SELECT array_agg(pid) FROM pg_stat_replication")
+        .await?;
+    for pid in senders {
+        process::signal(pid, Signal::SIGSTOP);
+    }
+    server.run("INSERT INTO notes VALUES ('lost')").await?;
+    kill_primary(cluster, &primary).await?;
+    let directory = path_string(&cluster.member(&primary)?.directory);
+    process::run_ok(Command::new("chmod").args(["-R", "g+rwX", &directory]))?;
+    cluster.member_mut(&primary)?.start()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_eq!(data.metadata()?.ino(), inode, "re-cloned");
+    assert!(cluster.member(&primary)?.log_text().contains("rewound"));
+    assert!(has_words());
+    Ok(())
+}
+
+async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let pg_ctl = |name: &str, arguments: &[&str]| {
+        let data = path_string(&cluster.member(name)?.postgres_directory());
+        let log = format!("{data}/../manual.log");
+        let arguments = [&["-D", &data, "-l", &log], arguments].concat();
+        let outcome = plain::run_binary(&cluster.account, "pg_ctl", &arguments);
+        anyhow::Ok((outcome.is_ok(), fs::read_to_string(log)?))
+    };
+    let (has_started, log) = pg_ctl(&cluster.primary().await?, &["restart"])?;
+    assert!(
+        !has_started && log.contains("use pgha-ctl restart"),
+        "{log}"
+    );
+    cluster.wait_healthy(TIMEOUT).await?;
+
+    let primary = cluster.primary().await?;
+    cluster.ctl().run_ok(&["stop", "--all", "--yes"]).await?;
+    let member = cluster.member(&primary)?;
+    let options = format!(
+        "-p {} -k {}",
+        member.addresses.postgres.port(),
+        member.directory.display()
+    );
+    let (has_started, log) = pg_ctl(&primary, &["start", "-o", &options])?;
+    assert!(has_started, "{log}");
+    let server = cluster.direct(&primary)?;
+    until_value(&server, "SELECT pg_is_in_recovery()", &false).await?;
+    let insert = server.run("INSERT INTO notes VALUES ('manual')");
+    let outcome = tokio::time::timeout(Duration::from_secs(1), insert).await;
+    assert!(outcome.is_err(), "{outcome:?}");
+    cluster.ctl().run_ok(&["start", "--all", "--yes"]).await?;
+    until_logged(member, "that pgha did not start").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_data_starts_after_pg_resetwal() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let port = cluster.read_write("n1")?;
+    port.run("CREATE TABLE notes AS SELECT 1 AS n").await?;
+    cluster.ctl().run_ok(&["stop", "n1", "--yes"]).await?;
+    let data = path_string(&cluster.member("n1")?.postgres_directory());
+    plain::run_binary(&cluster.account, "pg_resetwal", &["-f", &data])?;
+    cluster.ctl().run_ok(&["start", "n1", "--yes"]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    port.run("INSERT INTO notes VALUES (2)").await?;
+    assert_eq!(port.value::<i64>("SELECT sum(n) FROM notes").await?, 3);
+    cluster.finish();
+    Ok(())
+}
