@@ -23,5 +23,8 @@ done
 gzip -9 --no-name "$share"/man/man1/*
 install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/systemd/*.service
 install -m 644 deploy/package/pgha.yml "$share/doc/pgha/examples/"
-# At the same places as here, so that links among them work.
-scripts/pages.sh | xargs cp --parents --no-preserve=mode -t "$share/doc/pgha"
+# The manual, and the examples for hosts, at the same places as here, so that links among them work.
+scripts/pages.sh |
+    grep -E '^(CHANGELOG.md|LICENSE|README.md|SECURITY.md|docs/|deploy/(ansible|barman|grafana|haproxy|keepalived|prometheus|systemd)/)' |
+    grep -v -e ^docs/site/ -e '\.test\.yml$' |
+    xargs cp --parents --no-preserve=mode -t "$share/doc/pgha"
