@@ -118,6 +118,8 @@ impl LocalPostgres {
             .current_dir(data_dir)
             .env_clear()
             .envs(postgres_environment(data_dir))
+            // WAL-G would also upload the next waiting files, which may have diverged.
+            .env("TOTAL_BG_UPLOADED_LIMIT", "1")
             .env("PGHA_COMMAND", unarchived::expand(&script, directory, name));
         if self.config.backup.is_some() && !self.is_started() {
             command.env(unarchived::AFTER_SHUTDOWN, "1");
