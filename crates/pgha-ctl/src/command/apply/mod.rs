@@ -4,6 +4,7 @@ mod file;
 
 use std::time::Duration;
 
+use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::single_line;
 use pgha_core::{Addresses, Member, MemberKind, RaftId, StoreId, Tags};
 use pgha_proto::v1;
@@ -185,14 +186,24 @@ fn lines(changes: &[String]) -> String {
     changes.iter().map(line).collect()
 }
 
-/// Returns the differences that no change removes. Settings come last: a slot names its database.
+/// Returns the differences that no change removes. An extension may need a parameter, so those for
+/// it come first. Other settings come last: a slot names its database.
 async fn reconcile(
     session: &Session,
     wanted: &DesiredState,
     dry_run: bool,
     changes: &mut Vec<String>,
 ) -> Result<Vec<String>> {
-    let mut differences = Vec::new();
+    let (mut differences, mut needed) = (Vec::new(), wanted.settings.clone());
+    needed.retain(|key, _| is_for_extension(key) && wanted.objects.is_some() && !dry_run);
+    let mut hint = "";
+    if !needed.is_empty() {
+        changes.extend(settings::merge(session, &needed, false).await?);
+        if !changes.is_empty() {
+            session.effects.add("settings were changed");
+        }
+        hint = "; if it needs a preloaded library, run `pgha-ctl restart --pending`, and apply the file again";
+    }
     if let Some(wanted) = &wanted.objects {
         let reply = apply_objects(session, wanted, dry_run).await?;
         if !dry_run && !reply.changes.is_empty() {
@@ -201,9 +212,10 @@ async fn reconcile(
         session.effects.set_succeeded(reply.failure.is_none());
         changes.extend(reply.changes);
         differences = reply.differences;
-        reply
-            .failure
-            .map_or(Ok(()), |why| Err(CtlError::Failed(why)))?;
+        reply.failure.map_or(Ok(()), |why| {
+            let hint = if why.contains("extension") { hint } else { "" };
+            Err(CtlError::Failed(why + hint))
+        })?;
     }
     for (name, wanted) in &wanted.tags {
         changes.extend(apply_tags(session, name, wanted, dry_run).await?);
@@ -214,6 +226,12 @@ async fn reconcile(
     }
     changes.extend(settings);
     Ok(differences)
+}
+
+/// Whether the setting preloads an extension, or is one of its own parameters.
+fn is_for_extension(key: &str) -> bool {
+    let name = key.strip_prefix(PARAMETER_PREFIX).unwrap_or_default();
+    name.ends_with("_preload_libraries") || name.contains('.')
 }
 
 async fn apply_objects(
