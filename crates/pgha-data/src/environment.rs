@@ -27,6 +27,17 @@ const WITHHELD: [&str; 9] = [
     crate::IGNORED_PID,
 ];
 
+/// Keeps a child from inheriting the sidecar's protection from the OOM killer, which would kill a
+/// backend in its place.
+pub fn reset_oom_score(pid: Option<u32>) {
+    let Some(pid) = pid else { return };
+    let file = format!("/proc/{pid}/oom_score_adj");
+    // The child may have exited already.
+    if std::fs::read_to_string(&file).is_ok_and(|score| score.starts_with('-')) {
+        let _ = std::fs::write(file, "0");
+    }
+}
+
 /// The sidecar's environment without pgha's secrets.
 pub fn postgres_environment(data_dir: &Path) -> BTreeMap<String, String> {
     let variables = std::env::vars_os()

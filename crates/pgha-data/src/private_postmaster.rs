@@ -144,6 +144,7 @@ impl PrivatePostmaster {
             .stdout(Stdio::null())
             .stderr(output);
         let child = postgres.spawn();
+        let child = child.inspect(|it| crate::environment::reset_oom_score(it.id()));
         child.at("run", Path::new(postgres.as_std().get_program()))
     }
 

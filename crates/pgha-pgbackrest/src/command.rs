@@ -214,6 +214,7 @@ impl Pgbackrest {
         running.args(arguments).arg(command);
         running.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut running = running.spawn().map_err(|error| spawn_failure(&error))?;
+        pgha_data::environment::reset_oom_score(running.id());
         let mut errors = String::new();
         if let Some(output) = running.stdout.take() {
             // pgBackRest may quote a corrupt file, so the output need not be UTF-8.

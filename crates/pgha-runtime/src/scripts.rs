@@ -159,6 +159,7 @@ pub async fn run_command(mut command: Command, input: Option<Vec<u8>>) -> anyhow
         .process_group(0)
         .spawn()
         .context("could not start script")?;
+    pgha_data::environment::reset_oom_score(child.id());
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     let mut group = ProcessGroup(id.map(Pid::from_raw));
     let mut errors = child

@@ -175,6 +175,7 @@ fn spawn_held(run: &Invocation<'_>) -> io::Result<(Child, ProcessGroup)> {
         command.env(IGNORED_PID, pid.to_string());
     }
     let child = command.spawn()?;
+    pgha_data::environment::reset_oom_score(child.id());
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.ok_or_else(|| io::Error::other("the process exited immediately"))?;
     Ok((child, ProcessGroup(pid)))
