@@ -125,9 +125,6 @@ runs_new() {
     fail "$1 runs the old program after $tries s"
 }
 
-# The replicas, and then the primary.
-in_turn() { on db1 'pgha-ctl status' | awk '$2 == "replica" { print $1 } $2 == "primary" { last = $1 } END { print last }'; }
-
 upgrade() {
     local host=$1 pid
     pid=$(main_pid "$host")
@@ -190,7 +187,7 @@ backups() {
     on "$1" 'install -o postgres -m 600 /dev/stdin /etc/pgha/notify.yml' <<<'- script: /bin/true'
 }
 everywhere backups
-for host in $(in_turn); do typed "$host" "$(block 'Restart the sidecar')"; done
+typed db1 "$(block 'Restart the sidecar')"
 typed db1 "$(block 'Set up backups' 2)"
 soon on db1 'pgha-ctl backup list | grep " full "'
 

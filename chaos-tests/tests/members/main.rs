@@ -3,6 +3,7 @@
 
 mod access;
 mod adopt;
+mod adopt_fingerprint;
 mod adopt_managed;
 mod age;
 mod apply;

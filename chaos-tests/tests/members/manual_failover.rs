@@ -240,6 +240,10 @@ async fn impossible_operations_are_refused() -> anyhow::Result<()> {
             for name in cluster.names() {
                 let ctl = cluster.ctl_of(&name)?;
                 let answer = ctl.run(&[request, "--to", target, "--yes"]).await?;
+                if (request, target) == ("switchover", &primary) {
+                    assert!(answer.code == 0 && answer.stdout.contains(words[0]));
+                    continue;
+                }
                 answer.assert_refused(1, &[&[target], &words[..]].concat())?;
             }
         }

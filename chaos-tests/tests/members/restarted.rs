@@ -212,6 +212,33 @@ async fn each_sidecar_is_replaced_and_the_primary_changes_once() -> anyhow::Resu
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sidecars_take_turns() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions::new(3).initial("lease_ms", 4_000)).await?;
+    let before = cluster.history().await?.len();
+    let have_started = |times| {
+        let mut logs = cluster.members.iter().map(Member::log_text);
+        logs.all(|log| log.matches(STARTED).count() == times)
+    };
+    for member in &cluster.members {
+        process::signal(member.sidecar_pid()?, Signal::SIGUSR2);
+    }
+    wait::until_true("three new sidecars", TIMEOUT * 2, || have_started(2)).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    let restart = ["restart", "--sidecars", "--yes"];
+    cluster.ctl().run_ok(&restart).await?;
+    assert!(have_started(3));
+    let history = cluster.history().await?;
+    let changes: Vec<&str> = history[before..].iter().map(|e| e.cause.as_str()).collect();
+    assert_eq!(changes, ["switchover"; 2]);
+    for member in &cluster.members {
+        let log = member.log_text();
+        assert!(!log.contains("suspend"), "{log}");
+    }
+    cluster.finish();
+    Ok(())
+}
+
 /// Without a replica that can take over, the primary's sidecar stays and logs why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {

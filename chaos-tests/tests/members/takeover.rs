@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use pgha_harness::process::signal;
+use pgha_harness::process::{run_ok, signal};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
@@ -182,6 +182,26 @@ async fn replaced_binaries_are_a_pending_restart() -> anyhow::Result<()> {
     .await?;
     fs::rename(&hidden, &receiver)?;
     cluster.wait_healthy(TIMEOUT).await?;
+
+    // The new PL/pgSQL needs a function that the running primary lacks.
+    ctl.run_ok(&["switchover", "--to", "n2", "--yes"]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    ctl.run_ok(&["pause"]).await?;
+    let third = postmaster()?;
+    fs::write(lib.join("new.c"), "extern int added; int *used = &added;")?;
+    fs::remove_file(lib.join("plpgsql.so"))?;
+    let compile = ["-shared", "-fPIC", "-o", "plpgsql.so", "new.c"];
+    run_ok(Command::new("cc").args(compile).current_dir(&lib))?;
+    replace()?;
+    until_doctor(&cluster, "problem", &["n2", "undefined symbol: added"]).await?;
+    ensure!(postmaster()? == third);
+    ctl.run_ok(&["resume"]).await?;
+    until_prints(&ctl, &["events"], &["after a package upgrade"]).await?;
+    wait::until("the restart", TIMEOUT, || async {
+        ensure!(postmaster()? != third && cluster.primary().await? != "n2");
+        Ok(())
+    })
+    .await?;
     cluster.finish();
     Ok(())
 }

@@ -14,14 +14,15 @@ pub mod services;
 #[path = "../../pgha-node/src/single_member.rs"]
 mod single_member;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use pgha_backup::Backups;
 use pgha_health::HealthMonitor;
 use pgha_node::context::Context;
+use pgha_node::rpc::progress::ProgressSender;
 use pgha_notify::Targets;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// The state of the features that the API serves.
 pub struct Features {
@@ -31,6 +32,16 @@ pub struct Features {
     /// `None` without a backup repository.
     pub backups: Option<Arc<Backups>>,
     pub notify_targets: watch::Sender<Targets>,
+    /// Set once this sidecar can restart.
+    pub sidecar_restarts: OnceLock<mpsc::Sender<SidecarRestart>>,
+}
+
+/// An operator's request to restart this sidecar.
+pub struct SidecarRestart {
+    pub by: String,
+    /// Only check the installed binary and the configuration.
+    pub dry_run: bool,
+    pub progress: ProgressSender,
 }
 
 impl Features {
@@ -41,6 +52,7 @@ impl Features {
             health: HealthMonitor::new(&context.node, &context.gate, notify_targets.subscribe()),
             backups: Backups::new(&context.node.config),
             notify_targets,
+            sidecar_restarts: OnceLock::new(),
         })
     }
 }

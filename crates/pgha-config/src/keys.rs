@@ -245,6 +245,8 @@ keys! {
         "PostgreSQL data directory";
     "postgres.socket_dir", Given::Flag("pg-socket-dir"), Text, "DIR", "`data_dir`/run",
         "Directory of PostgreSQL's Unix socket, on which the sidecar's OS user connects as the superuser";
+    "postgres.client_socket_dir", Given::Flag("pg-client-socket-dir"), Text, "DIR", "none; `pgha setup` writes /var/run/postgresql",
+        "Directory of a second Unix socket, for clients on this host. An adopted server keeps its own directories instead";
     "postgres.bin_dir", Given::Flag("pg-bin-dir"), Text, "DIR", "auto-detected",
         "Directory containing the PostgreSQL binaries";
     "postgres.superuser", Given::Flag("pg-superuser"), Text, "ROLE", "postgres",

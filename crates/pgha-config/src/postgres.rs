@@ -29,6 +29,8 @@ pub struct PostgresConfig {
     pub data_dir: PathBuf,
     /// Directory of its unix socket, absolute.
     pub socket_dir: PathBuf,
+    /// The directory of a second socket, for local clients.
+    pub client_socket_dir: Option<PathBuf>,
     /// The directory of PostgreSQL's binaries; detected if `None`.
     pub bin_dir: Option<PathBuf>,
     pub superuser: String,
@@ -70,6 +72,7 @@ pub(crate) fn parse(
         direct,
         data_dir: parse_data_dir(resolver, data_dir)?,
         socket_dir: parse_socket_dir(resolver, data_dir, listen.port())?,
+        client_socket_dir: parse_client_socket_dir(resolver)?,
         bin_dir: parse_bin_dir(resolver)?,
         superuser,
         superuser_password: secret::password(resolver)?,
@@ -129,6 +132,13 @@ fn parse_socket_dir(
         let what = "expected a directory path without commas or quotes";
         return Err(ConfigError::refused(KEY, what));
     }
+    Ok(path)
+}
+
+fn parse_client_socket_dir(resolver: &mut Resolver) -> Result<Option<PathBuf>, ConfigError> {
+    const KEY: &str = "postgres.client_socket_dir";
+    let path = resolver.given(KEY, parse_path)?;
+    resolver.record(KEY, path.clone().unwrap_or_default().display());
     Ok(path)
 }
 

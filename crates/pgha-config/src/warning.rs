@@ -103,8 +103,8 @@ pub enum Warning {
     )]
     Ident(String),
     #[error(
-        "the new value of {0} takes effect when the sidecar restarts: run `systemctl kill \
-         --kill-who=main --signal=USR2 pgha`, or send SIGUSR2"
+        "the new value of {0} takes effect when the sidecar restarts: run `pgha-ctl restart \
+         --sidecars`, or send SIGUSR2"
     )]
     NeedsRestart(String),
     #[error("ignoring unknown environment variable {variable}{hint}")]

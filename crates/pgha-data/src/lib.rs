@@ -28,6 +28,7 @@ pub mod segment;
 pub mod shadow_directory;
 mod shutdown;
 pub mod signal_files;
+pub mod sockets;
 pub mod swap;
 pub mod tablespaces;
 pub mod timeline;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use pgha_core::SystemIdentifier;
 
+use crate::existing::HOST_FILE;
 use crate::files::{At as _, FileError, remove_durably, write_atomically};
 use crate::{Layout, Marker};
 
@@ -20,6 +21,9 @@ fn copy_of(layout: &Layout, data: SystemIdentifier, name: &str) -> PathBuf {
 pub fn save(layout: &Layout, data: SystemIdentifier) -> Result<(), FileError> {
     if Marker::exists(&layout.run_dir)? || copy_of(layout, data, FILES[1]).exists() {
         return Ok(());
+    }
+    if let Ok(content) = fs::read(layout.data_dir.join(HOST_FILE)) {
+        write_atomically(&copy_of(layout, data, HOST_FILE), &content)?;
     }
     for name in FILES {
         let file = layout.data_dir.join(name);
@@ -43,7 +47,11 @@ pub fn restore(layout: &Layout, data: SystemIdentifier) -> Result<(), FileError>
             &fs::read(&copy).at("read", &copy)?,
         )?;
     }
-    let mut copies = FILES.iter().rev().map(|name| copy_of(layout, data, name));
+    if let Ok(content) = fs::read(copy_of(layout, data, HOST_FILE)) {
+        write_atomically(&layout.data_dir.join(HOST_FILE), &content)?;
+    }
+    let names = FILES.iter().rev().chain([&HOST_FILE]);
+    let mut copies = names.map(|name| copy_of(layout, data, name));
     copies.try_for_each(|copy| remove_durably(&copy).map(drop))
 }
 

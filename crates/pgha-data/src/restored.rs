@@ -20,7 +20,12 @@ const TIMELINE_CHARS: usize = 8;
 /// In restored data that has not been promoted: the path of the data that it replaced.
 const MARKER: &str = "pgha.restored";
 /// A restore replaces a member's data, but not its configuration.
-const KEPT_FILES: [&str; 3] = ["postgresql.conf", "postgresql.auto.conf", "pgha.cluster"];
+const KEPT_FILES: [&str; 4] = [
+    "postgresql.conf",
+    "postgresql.auto.conf",
+    "pgha.cluster",
+    crate::existing::HOST_FILE,
+];
 
 /// The directory that holds restored data until it is swapped in.
 pub fn restored_dir(data_dir: &Path) -> PathBuf {

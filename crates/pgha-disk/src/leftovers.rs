@@ -26,7 +26,8 @@ pub(crate) fn log_limit(disk: &Disk) -> u64 {
 /// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file
 /// open, so it cannot be renamed.
 pub(crate) fn rotate_log(log: &Path, limit: u64) -> io::Result<()> {
-    let length = match log.metadata() {
+    // A link leads to a log that the host rotates.
+    let length = match log.symlink_metadata() {
         // PostgreSQL has not started yet, as during the first clone.
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         metadata => metadata?.len(),

@@ -43,6 +43,7 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
             .as_ref()
             .is_some_and(|it| it.run.lock().postmaster.is_some());
         facts.warnings.extend(warnings);
+        facts.warnings.extend(copy_warning(&node));
         facts.warnings.extend(node.findings.warnings());
         if has_significant_change(&reported, &facts) && node.send(Event::Facts(facts.clone())) {
             reported = facts;
@@ -58,6 +59,18 @@ async fn probe_store(node: Arc<Node>) {
     }
 }
 
+/// A waiting copy calls several times a second.
+fn copy_warning(node: &Node) -> Option<(String, Finding)> {
+    let finding = || {
+        Finding {
+        text: "a cloned host runs with this member's name and Raft store, and would replace the member if it stopped".to_owned(),
+        hint: "stop pgha on the copy, or set that host up as a new member".to_owned(),
+    }
+    };
+    let seen_at = (*node.copy_seen_at.lock())?;
+    (seen_at.elapsed() < POLL_INTERVAL * 2).then(|| ("copy".to_owned(), finding()))
+}
+
 /// PostgreSQL keeps serving a certificate that was replaced until it is reloaded.
 fn reload_renewed_certificate(node: &Node, watched: &mut WatchedFiles) {
     let Some((server, joined)) = node.server.as_ref().zip(node.joined()) else {
@@ -67,9 +80,10 @@ fn reload_renewed_certificate(node: &Node, watched: &mut WatchedFiles) {
     let parameters = server.explicit_parameters(&state.state);
     let key = parameters.get("ssl_key_file").unwrap_or("server.key");
     let files = server.user_certificate(&parameters).into_iter();
-    let files: Vec<_> = files
-        .flat_map(|it| [it, server.layout.data_dir.join(key)])
-        .collect();
+    let files = files.map(|it| [it, server.layout.data_dir.join(key)]);
+    let adopted = server.certificate_in_files(&parameters);
+    let adopted = adopted.map(|it| [it.certificate, it.key]);
+    let files: Vec<_> = files.chain(adopted).flatten().collect();
     // New files may have been renewed between PostgreSQL's first read and this one.
     let are_new = files != watched.files();
     if are_new {
@@ -88,7 +102,11 @@ fn certificate_warnings(node: &Node) -> impl Iterator<Item = (String, Finding)> 
         let state = joined.raft.state().borrow().state.clone();
         let parameters = server.explicit_parameters(&state);
         let unused = server.unused_certificate(&parameters);
-        Some((server.user_certificate(&parameters), unused))
+        let adopted = || Some(server.certificate_in_files(&parameters)?.certificate);
+        Some((
+            server.user_certificate(&parameters).or_else(adopted),
+            unused,
+        ))
     };
     let (of_postgres, unused) = of_postgres().unwrap_or_default();
     let of_http = node.config.http.certificate.as_ref();

@@ -21,6 +21,8 @@ pub(crate) const FIRST_BYTES_MAX: usize = TLS_HEADER_BYTES + TLS_RECORD_BYTES_MA
 pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
 /// SQLSTATE `too_many_connections`.
 pub(crate) const TOO_MANY_CONNECTIONS: &str = "53300";
+/// `sqlserver_rejected_establishment_of_sqlconnection`.
+pub(crate) const REJECTED: &str = "08004";
 /// SQLSTATE `read_only_sql_transaction`.
 pub(crate) const READ_ONLY: &str = "25006";
 /// SQLSTATE `admin_shutdown`.

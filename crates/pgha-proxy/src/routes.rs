@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use pgha_core::{Epoch, MemberName};
 
 use crate::postmaster::Postmaster;
@@ -29,6 +30,8 @@ pub struct Routes {
     pub fallback_to_primary: bool,
     /// How client addresses are preserved.
     pub origins: Origins,
+    /// This host's addresses at which applications may connect; `None` for all.
+    pub listen_networks: Option<Vec<IpNet>>,
 }
 
 impl Routes {
@@ -52,6 +55,7 @@ impl Routes {
             hold_timeout: Duration::from_secs(10),
             fallback_to_primary: true,
             origins: Origins::default(),
+            listen_networks: None,
         }
     }
 }

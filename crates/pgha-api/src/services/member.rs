@@ -116,6 +116,9 @@ impl Member for MemberService {
         let confirmed = self.confirm_quorum().await;
         let mut reply = self.context.formation.hello_reply(confirmed);
         let request = request.into_inner();
+        if self.context.formation.is_from_copy(&request) {
+            *self.context.node.copy_seen_at.lock() = Some(std::time::Instant::now());
+        }
         if let Some(range) = request.compare {
             let context = Arc::clone(&self.context);
             let hash = tokio::task::spawn_blocking(move || context.formation.wal_hash(&range));

@@ -70,4 +70,6 @@ pub struct ExistingData {
     pub end: Lsn,
     /// PostgreSQL ran on it as a primary last, and would again.
     pub is_primary: bool,
+    /// It has no tables or databases but those of `initdb`.
+    pub is_untouched: bool,
 }

@@ -192,6 +192,11 @@ pub(super) fn choose_initial_data(
         .iter()
         .filter_map(|member| Some((*member, member.data?)));
     let mut with_data: Vec<(&Hello, ExistingData)> = with_data.collect();
+    // Packages create an empty cluster on each new host, where the old server has its data.
+    let used = with_data.iter().find(|(_, found)| !found.is_untouched);
+    if let Some(used) = used.map(|(_, found)| found.system_identifier) {
+        with_data.retain(|(_, found)| !found.is_untouched || found.system_identifier == used);
+    }
     let with_source = members.iter().find(|member| member.has_source);
     let Some((one, found)) = with_data.first().copied() else {
         // Any member may write the first entry, and only its own configuration can name the source.
@@ -229,7 +234,7 @@ pub(super) fn choose_initial_data(
         return Err((Reason::NoCandidate, text));
     }
     // A data member without data may be the primary's host, with a wrong postgres.data_dir.
-    let is_complete = members.iter().all(|it| it.is_witness || it.data.is_some());
+    let is_complete = members.iter().filter(|it| !it.is_witness).count() <= with_data.len();
     let is_standby = with_source.is_some() || former_primary.is_none() && is_complete;
     if !found.is_primary && !is_standby {
         let text = format!(

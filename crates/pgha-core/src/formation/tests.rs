@@ -251,9 +251,31 @@ fn with_data(name: &str, identifier: u64, at: (u32, u64), is_primary: bool) -> H
             timeline: TimelineId(at.0),
             end: Lsn(at.1),
             is_primary,
+            is_untouched: false,
         }),
         ..hello(name, StorageState::Nothing)
     }
+}
+
+#[test]
+fn an_untouched_cluster_is_not_adopted_beside_data() {
+    let untouched = |name, identifier| {
+        let mut hello = with_data(name, identifier, (1, 90), true);
+        hello.data.as_mut().expect("has data").is_untouched = true;
+        hello
+    };
+    let beside = |is_primary| {
+        let used = with_data("b", 7, (1, 50), is_primary);
+        step_after([untouched("a", 6), used, untouched("c", 8)])
+    };
+    let FormationStep::Form { adopted, .. } = beside(true) else {
+        panic!("does not form");
+    };
+    assert_eq!(adopted.map(|it| it.node), Some("b".into()));
+    // The primary may be on one of the other hosts, in another directory.
+    let step = beside(false);
+    let waits = matches!(step, FormationStep::Wait(Reason::NoCandidate, _));
+    assert!(waits, "{step:?}");
 }
 
 /// The next step of member `a`, given its own answer and those of its peers.

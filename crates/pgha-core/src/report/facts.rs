@@ -70,6 +70,12 @@ pub struct Facts {
     /// Its running PostgreSQL was verified to have pgha's `LD_PRELOAD` library loaded and active.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_preloaded: bool,
+    /// Differs for each start of its sidecar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sidecar_id: Option<String>,
+    /// Its sidecar waits for its turn to restart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restarts_sidecar: bool,
     /// The port of `proxy.primary`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_port: Option<u16>,

@@ -2,13 +2,17 @@
 //! special numbers, because 0 means no time for one setting and forever for another. The state, the
 //! log and machine-readable output have the numbers.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
 use crate::duration::parse_setting;
 use crate::lease::{LEASE_MS_MAX, LEASE_MS_MIN, LeaseTiming};
 
 /// The values that a setting may have.
 pub(super) trait Kind {
     /// What the replicated state holds.
-    type Value: Copy;
+    type Value;
 
     /// Describes the accepted values.
     fn accepted(&self) -> String;
@@ -22,6 +26,37 @@ pub(super) trait Kind {
     /// The error message for an invalid value.
     fn refusal(&self) -> String {
         format!("expected {}", self.accepted())
+    }
+}
+
+/// Networks, separated by commas. `None` stands for all.
+pub(super) struct Networks;
+
+impl Kind for Networks {
+    type Value = Option<String>;
+
+    fn accepted(&self) -> String {
+        "*, none, or addresses and networks, for example 127.0.0.1,10.0.0.0/24".to_owned()
+    }
+
+    fn read(&self, text: &str) -> Result<Option<String>, String> {
+        let network = |item: &str| {
+            let address = item.trim().parse::<IpAddr>().map(IpNet::from);
+            let network = address.or_else(|_| item.trim().parse::<IpNet>());
+            network.map(|it| it.trunc().to_string())
+        };
+        match text {
+            "*" => Ok(None),
+            "none" => Ok(Some(text.to_owned())),
+            _ => {
+                let networks: Result<Vec<_>, _> = text.split(',').map(network).collect();
+                Ok(Some(networks.map_err(|_| self.refusal())?.join(",")))
+            }
+        }
+    }
+
+    fn show(&self, networks: Option<String>) -> String {
+        networks.unwrap_or_else(|| "*".to_owned())
     }
 }
 

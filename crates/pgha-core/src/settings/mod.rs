@@ -27,7 +27,7 @@ pub use kind::{display_value, format_size, parse_size};
 pub use parameters::{ParameterNameError, parameter_name, parse_pg_bool, waits_for_replicas};
 pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, matching_members};
 pub use slots::SLOT_PREFIX;
-pub use table::{KEYS, Key, Settings};
+pub use table::{KEYS, Key, LISTEN_ADDRESSES, Settings};
 
 /// What to do when the primary's PostgreSQL crashes while its node stays up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

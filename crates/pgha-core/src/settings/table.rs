@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::kind::{
-    Kind, LeaseTime, LongSpan, Milliseconds, Number, NumberOrNone, ShortSpan, ShortSpanOr, Size,
-    SizeOrNone, Switch, Word,
+    Kind, LeaseTime, LongSpan, Milliseconds, Networks, Number, NumberOrNone, ShortSpan,
+    ShortSpanOr, Size, SizeOrNone, Switch, Word,
 };
 use super::{
     DeclaredSlot, DrillInterval, HolderKind, OnDivergence, OnPrimaryCrash, Preferred, ReadMode,
@@ -94,7 +95,16 @@ impl Key {
 /// The default of `read.max_age`.
 const READ_MAX_AGE_MS: u64 = 30_000;
 
+/// The setting that an adopted server's `listen_addresses` becomes.
+pub const LISTEN_ADDRESSES: &str = "proxy.listen_addresses";
+
 impl Settings {
+    /// The members' own addresses at which the ports accept clients. `None` stands for all.
+    pub fn listen_networks(&self) -> Option<Vec<IpNet>> {
+        let listed = self.listen_addresses.as_ref()?.split(',');
+        Some(listed.filter_map(|it| it.parse().ok()).collect())
+    }
+
     /// The age of the oldest data that a new reader may get. Zero means any.
     pub fn read_max_age(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.read_max_age_ms.unwrap_or(READ_MAX_AGE_MS))
@@ -126,7 +136,7 @@ macro_rules! settings {
             level: $level,
             help: $help,
             accepted: || $kind.accepted(),
-            show: |settings| $kind.show(settings.$field),
+            show: |settings| $kind.show(Clone::clone(&settings.$field)),
             read: |settings, text| {
                 settings.$field = $kind.read(text)?;
                 Ok(())
@@ -302,4 +312,8 @@ settings! {
     implicit_reject: bool = false,
         "implicit_reject", Switch, Level::V0_7,
         "Whether a role that an allowing `pg_hba.conf` rule names is rejected if no rule matches. False in clusters formed before 0.7";
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listen_addresses: Option<String> = None,
+        "proxy.listen_addresses", Networks, Level::V0_7,
+        "The members' own addresses at which the ports accept applications, unless `proxy.read_write` names one. An adopted server keeps its `listen_addresses`";
 }

@@ -157,9 +157,10 @@ pub(crate) struct PauseArgs {
 
 /// What to restart.
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RestartArgs {
     /// Member name.
-    #[arg(value_name = "NAME", required_unless_present_any = ["rolling", "pending"])]
+    #[arg(value_name = "NAME", required_unless_present_any = ["rolling", "pending", "sidecars"])]
     pub(crate) name: Option<String>,
     /// Restart all members: replicas first, then a switchover, then the old primary.
     #[arg(long, conflicts_with = "name")]
@@ -167,6 +168,10 @@ pub(crate) struct RestartArgs {
     /// Like --rolling, but only for members with a restart pending for new settings or binaries.
     #[arg(long, conflicts_with = "name")]
     pub(crate) pending: bool,
+    /// Restart the sidecars one at a time, to apply a changed member configuration. PostgreSQL keeps
+    /// running on the replicas, and the primary switches over.
+    #[arg(long, conflicts_with_all = ["name", "rolling", "pending", "in_place", "no_wait", "allow_slot_loss"])]
+    pub(crate) sidecars: bool,
     /// Restart the primary without a switchover. This interrupts writes for longer, but preserves
     /// unlogged tables.
     #[arg(long)]

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pgha_core::operation::RefusalCode;
 use pgha_proto::json::outcome::Change;
 use pgha_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -11,7 +12,7 @@ use super::follow::{follow_operation, with_outcome};
 use crate::cli::{FailoverArgs, SlotLoss, SwitchoverArgs, WaitArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
-use crate::error::Result;
+use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::{Contact, Session};
 
@@ -44,6 +45,16 @@ pub(crate) async fn switchover(session: &Session, args: SwitchoverArgs) -> Resul
     let permission = Permission::from_flag(args.wait.yes || args.dry.dry_run)?;
     let contact = session.contact().await?;
     let target = args.to.as_deref().unwrap_or("the best replica");
+    if args.to.is_some() && args.to == contact.status.primary {
+        // The Raft leader confirms it, because this member may lag.
+        let handover = Handover::To(args.to.clone(), args.slots);
+        let confirmed = dry_run_handover(session, session.contact().await?, handover).await;
+        if let Err(CtlError::RefusedWithReason { reason, .. }) = confirmed
+            && reason == RefusalCode::IsPrimary.as_str()
+        {
+            return print_done(session, format!("{target} is already the primary"));
+        }
+    }
     let question = format!(
         "Switch over cluster {} from {} to {target}? New connections are held until the switchover completes.",
         contact.status.cluster,

@@ -21,6 +21,10 @@ pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
             session.print(&members, |members| list(members))
         }
         MemberCommand::Add(args) => {
+            let status = status::fetch(session).await?;
+            if status.quorum && status.member(&args.name).is_some() {
+                return change::print_done(session, format!("{} is already a member", args.name));
+            }
             let joins =
                 operate::submit(session, Wanted::Admit(args.name.clone()), args.dry).await?;
             if args.dry.dry_run {

@@ -19,6 +19,7 @@ pub(crate) mod operations;
 pub(crate) mod pool;
 pub(crate) mod quorum;
 pub(crate) mod restart;
+mod restart_sidecars;
 pub(crate) mod restore;
 pub(crate) mod rollout;
 pub(crate) mod secret;

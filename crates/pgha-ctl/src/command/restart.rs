@@ -20,6 +20,9 @@ use crate::session::{Contact, Session};
 pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
     let dry = args.dry;
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
+    if args.sidecars {
+        return super::restart_sidecars::run(session, permission, dry).await;
+    }
     let contact = session.contact().await?;
     let primary = contact.status.primary.clone();
     if let Some(name) = args.name.clone() {
@@ -189,6 +192,7 @@ pub(super) const PENDING_ARGS: RestartArgs = RestartArgs {
     name: None,
     rolling: false,
     pending: true,
+    sidecars: false,
     in_place: false,
     slots: SlotLoss {
         allow_slot_loss: false,

@@ -69,7 +69,7 @@ fn plan_rollout(status: &Status, own: &str) -> Rollout {
 
 /// Returns what prevents upgrading the next member. It will be down briefly, so everything else
 /// must be healthy.
-fn obstacles(status: &Status) -> Vec<String> {
+pub(super) fn obstacles(status: &Status) -> Vec<String> {
     let mut obstacles = Vec::new();
     if !status.quorum {
         obstacles.push("there is no quorum".to_owned());

@@ -14,7 +14,7 @@ use crate::output::note;
 use crate::session::{Contact, Session, change_error, deadline_exceeded};
 
 /// Time between two requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait before printing what is missing.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for an admitted member to join, in case it was just started.

@@ -170,8 +170,9 @@ fn raise_to_minimums(
 
 /// Limits, and the name, that come from user parameters and the control file at startup. A reload
 /// reports whether they are pending a restart. The tablespace parameter matters only to recovery,
-/// and the idle slot timeout is off unless users set it.
-const LIMITS: [&str; 10] = [
+/// and the idle slot timeout is off unless users set it. The socket's mode is an adopted server's.
+const LIMITS: [&str; 11] = [
+    "unix_socket_permissions",
     tablespaces::ALLOW_IN_PLACE,
     "cluster_name",
     "max_connections",
@@ -207,7 +208,9 @@ fn parse_settings(args: &[String]) -> BTreeMap<&str, &str> {
         [option, setting] if option == "-c" => setting.split_once('='),
         _ => None,
     });
-    pairs.filter(|(name, _)| !LIMITS.contains(name)).collect()
+    // The first value counts: a second one only adds the sockets that this host allowed at the start.
+    let pairs = pairs.rev().filter(|(name, _)| !LIMITS.contains(name));
+    pairs.collect()
 }
 
 #[cfg(test)]

@@ -5,8 +5,13 @@ use pgha_core::clients::Clients;
 use super::clients::LocalNetworks;
 use super::hba_line::{HbaLine, elements};
 
-/// Returns the part of a valid rule that applies to replication, or to clients on this host.
-pub(super) fn without_other_hosts(line: &str, own: &LocalNetworks) -> Vec<String> {
+/// Returns the part of a valid rule that applies to clients on this host, or with `replicates` to
+/// replication from any host.
+pub(super) fn without_other_hosts(
+    line: &str,
+    own: &LocalNetworks,
+    replicates: bool,
+) -> Vec<String> {
     let rule = HbaLine::parse(line).ok().flatten();
     let Some(rule) = rule.filter(|rule| rule.address.is_some()) else {
         return Vec::new();
@@ -14,7 +19,7 @@ pub(super) fn without_other_hosts(line: &str, own: &LocalNetworks) -> Vec<String
     let render = |databases, address: &str| rule.render_with(databases, address, rule.method.raw);
     let (replication, others): (Vec<_>, Vec<_>) = elements(rule.databases.raw)
         .into_iter()
-        .partition(|name| *name == "replication");
+        .partition(|name| replicates && *name == "replication");
     let mut lines = Vec::new();
     if !replication.is_empty() {
         lines.push(render("replication", &rule.address_and_mask()));

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 
+use ipnet::IpNet;
 use pgha_core::clients::POOLED;
 
 use super::client_auth::ClientAuth;
@@ -41,12 +42,14 @@ pub struct HbaOptions {
     /// User `local` rules also apply to the superuser. Without `server_lines`, a client that
     /// matches no rule is trusted.
     pub local_trust: bool,
-    /// [`SIDECAR_ROLE`] can log in, so pgha does not need the superuser.
+    /// [`SIDECAR_ROLE`] can log in, and the users' rules decide the superuser's logins.
     pub has_sidecar_role: bool,
     /// The users' own lines, from the configuration of this member.
     pub user_lines: Vec<String>,
     /// The rules that the server had without pgha. A client that matches none of them is rejected.
     pub server_lines: Vec<String>,
+    /// The networks to which that server limited its `listen_addresses`.
+    pub listen_networks: Option<Vec<IpNet>>,
     /// The addresses of this host.
     pub local_networks: LocalNetworks,
     /// User lines for `pg_ident.conf`.
@@ -114,7 +117,7 @@ impl HbaOptions {
         let trusts_all = socket_rules
             .first()
             .is_some_and(|line| is_trust_for_all(line));
-        if !(self.local_trust && (self.has_sidecar_role || trusts_all)) {
+        if !(self.has_sidecar_role || trusts_all) {
             lines.push(format!("local all,replication {superuser} peer map=pgha"));
         }
         lines.push(format!("local all,replication {replication} reject"));
@@ -168,9 +171,18 @@ impl HbaOptions {
     fn direct_rules(&self) -> io::Result<Vec<String>> {
         let mut lines = self.member_rules()?;
         for line in self.lines() {
-            match self.direct {
-                true => lines.push(line),
-                false => lines.extend(without_other_hosts(&line, &self.local_networks)),
+            let rule = HbaLine::parse(&line).ok().flatten();
+            let is_adopted = self.server_lines.contains(&line);
+            let is_allowing = rule.is_some_and(|it| !it.method.is("reject"));
+            // This port listens everywhere, and an adopted rule must not admit more than it did.
+            let limit = self.listen_networks.as_ref();
+            match limit.filter(|_| is_adopted && is_allowing) {
+                _ if self.direct => lines.push(line),
+                Some(networks) if networks.is_empty() => {}
+                limit => {
+                    let own = &self.local_networks;
+                    lines.extend(without_other_hosts(&line, own, limit.is_none()));
+                }
             }
         }
         if self.server_lines.is_empty() {
@@ -252,6 +264,24 @@ mod tests {
             shared_lines: vec!["host shared all all scram-sha-256".to_owned()],
             ..HbaOptions::default()
         }
+    }
+
+    #[test]
+    fn an_adopted_rule_admits_no_host_that_could_not_connect() {
+        let own = ["127.0.0.1/32".parse().unwrap()];
+        let trusted = |listen_networks| {
+            let mut options = options(false, &[]);
+            options.server_lines = vec!["host all,replication all all trust".to_owned()];
+            options.local_networks.hosts = own.into();
+            options.listen_networks = listen_networks;
+            let mut rules = options.direct_rules().unwrap();
+            rules.retain(|line| line.ends_with("trust"));
+            rules
+        };
+        assert_eq!(trusted(None)[0], "host replication all all trust");
+        let local = "host all,replication all samehost trust";
+        assert_eq!(trusted(Some(own.into())), [local]);
+        assert!(trusted(Some(Vec::new())).is_empty());
     }
 
     #[test]

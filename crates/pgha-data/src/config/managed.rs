@@ -73,7 +73,7 @@ pub struct ManagedSettings {
     pub max_slot_wal: Option<u64>,
     /// WAL limits derived from the free disk space.
     pub wal_bounds: WalBounds,
-    /// The TLS certificate, unless user parameters configure TLS.
+    /// The TLS certificate, unless user parameters or PostgreSQL's own files configure TLS.
     pub certificate: Option<ServerCertificate>,
     /// Connections between members and this PostgreSQL require TLS in both directions.
     pub require_tls: bool,
@@ -305,8 +305,16 @@ impl ManagedSettings {
     pub fn write(&self, data_dir: &Path) -> Result<String, FileError> {
         let revision = format!("{:016x}", rand::random::<u64>());
         let path = data_dir.join(INCLUDE_FILE);
-        let text = self.render(&revision).at("write", &path)?;
         crate::files::blocking_io(|| {
+            let mut settings = Cow::Borrowed(self);
+            let own = || ServerCertificate::in_files(data_dir);
+            if self.certificate.is_some()
+                && self.parameters.get("ssl").is_none()
+                && own().is_some_and(|it| it.read_error().is_none())
+            {
+                settings.to_mut().certificate = None;
+            }
+            let text = settings.render(&revision).at("write", &path)?;
             write_atomically(&path, text.as_bytes())?;
             super::auto_conf::strip_owned(data_dir)?;
             ensure_include_last(data_dir)?;

@@ -18,6 +18,7 @@ mod hba_lint;
 pub(crate) mod include;
 mod managed;
 pub mod memory_tuning;
+mod own_certificate;
 mod parameters;
 mod quote;
 mod rejected_lines;

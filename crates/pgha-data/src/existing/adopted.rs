@@ -3,16 +3,19 @@
 //! These files are in the data directory, so every clone has them too.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use super::host::{HostSettings, is_plain};
 use super::initial::{INITDB_RULES, UNTRANSLATED_MARKER, are_default, default_method};
 use super::{AdoptedSettings, ConfEntry, HBA_FILE, IDENT_FILE, StoredSlot};
 use super::{find_config_file, read_access, read_server_settings, reject_ident};
+use super::{read_conf, resolve_addresses};
 use super::{stored_slots, stored_superusers};
 use crate::config::hba::SIDECAR_ROLE;
 use crate::config::server_rules::{FINAL_REJECT, rules_behind_proxy};
-use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE};
+use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE, UserParameters};
 use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 
 /// A setting that names a file, with the default file name.
@@ -36,6 +39,10 @@ pub struct AdoptedServer {
     pub slots: Vec<StoredSlot>,
     /// The port on which it listened.
     pub port: u16,
+    /// The addresses on which it listened. `None` if it ran under pgha.
+    pub listen_addresses: Option<Vec<IpAddr>>,
+    /// Its sockets, PID file and log.
+    pub host: HostSettings,
 }
 
 impl AdoptedServer {
@@ -61,7 +68,15 @@ impl AdoptedServer {
         if FAILOVER_FILES.iter().any(|it| data_dir.join(it).exists()) {
             settings.stay_asynchronous();
         }
+        let listen = given.iter().rfind(|given| given.name == "listen_addresses");
+        let listen = listen.map_or("localhost", |given| &given.value);
+        let is_plain = is_plain(data_dir)?;
         Ok(Self {
+            listen_addresses: is_plain.then(|| resolve_addresses(listen)),
+            host: match is_plain {
+                true => HostSettings::of_server(&given, find_config_file(data_dir).as_deref()),
+                false => HostSettings::stored(data_dir),
+            },
             settings,
             access,
             ident,
@@ -81,6 +96,9 @@ impl AdoptedServer {
             fs::rename(&conf, &before).at("rename", &conf)?;
         }
         write_atomically(&conf, text.as_bytes())?;
+        if self.listen_addresses.is_some() {
+            self.host.write(data_dir, GENERATED_HEADER)?;
+        }
         self.write_rules(data_dir)
     }
 
@@ -125,6 +143,31 @@ pub fn edited_original_rules(data_dir: &Path, adopted_at: SystemTime) -> Option<
         .filter(|it| is_newer && !it.is_initial)?;
     let rules = read_access(&file).ok()?;
     (!rules.iter().map(|line| reject_ident(line)).eq(kept.rules)).then_some(file)
+}
+
+/// The configuration file that an adopted server had, if it has been edited since `adopted_at`, with
+/// the parameters whose values in it are in neither the generated file nor `managed`.
+pub fn edited_original_settings(
+    data_dir: &Path,
+    adopted_at: SystemTime,
+    managed: &UserParameters,
+) -> Option<(PathBuf, Vec<String>)> {
+    let generated = data_dir.join("postgresql.conf");
+    let original = find_config_file(data_dir).filter(|it| *it != generated)?;
+    let given = read_conf(&original).ok()?;
+    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    let mut files = given.iter().filter_map(|it| it.file.as_deref());
+    let edited = files.find(|file| modified(file) > Some(adopted_at))?;
+    let in_effect = read_conf(&generated).ok()?;
+    let AdoptedSettings { local, cluster, .. } = AdoptedSettings::classify(&given);
+    let cluster = cluster.into_iter().filter(|(name, _)| !name.contains('.'));
+    let is_missing = |(name, value): &(String, String)| {
+        let is_set = |it: &ConfEntry| it.name == *name && it.value == *value;
+        !in_effect.iter().any(is_set) && managed.get(name) != Some(value)
+    };
+    let missing = local.into_iter().chain(cluster).filter(is_missing);
+    let names = Vec::from_iter(missing.map(|(name, _)| name));
+    (!names.is_empty()).then(|| (edited.to_owned(), names))
 }
 
 fn read_rules(

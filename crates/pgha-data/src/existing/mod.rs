@@ -3,10 +3,13 @@
 
 mod access;
 mod adopted;
+mod host;
 mod initial;
+mod listen;
 mod restored;
 mod settings;
 mod stored;
+mod untouched;
 
 use std::path::{Path, PathBuf};
 
@@ -20,16 +23,19 @@ pub use crate::config::server_rules::{
 };
 pub use access::{access_lines, expand_name_files, read_access};
 pub use adopted::{
-    AdoptedAccess, AdoptedServer, edited_original_rules, keep_rules_of_plain_source,
-    read_adopted_access,
+    AdoptedAccess, AdoptedServer, edited_original_rules, edited_original_settings,
+    keep_rules_of_plain_source, read_adopted_access,
 };
+pub use host::{HOST_FILE, HostSettings, list_items};
 pub use initial::{append_host_rule, migrate_initial_rules, store_initial_rules};
+pub use listen::{listen_setting, resolve_addresses};
 pub use restored::{
     RESTORED_PREFIX, UNFINISHED_RESTORE, detach_from_cluster, published_settings,
     restored_settings, store_restored_settings,
 };
 pub use settings::{AdoptedSettings, ChangedSetting, synchronous_standby_count};
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
+pub use untouched::is_untouched;
 
 /// The file in the data directory with lines for `pg_hba.conf`, which follow those of
 /// `postgres.hba`.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::adopted::GENERATED_PREFIX;
 use super::settings::SLOT_LIMIT;
-use super::{ConfEntry, HBA_FILE, IDENT_FILE, read_conf};
+use super::{ConfEntry, HBA_FILE, HOST_FILE, HostSettings, IDENT_FILE, read_conf};
 use crate::config::include::is_include;
 use crate::config::{
     AUTO_TUNED, CLUSTER_SETTINGS, GENERATED_HEADER, INCLUDE_FILE, SettingOwnership, quote_setting,
@@ -73,9 +73,11 @@ pub fn detach_from_cluster(data_dir: &Path, overrides: &[(&str, &str)]) -> Resul
         text.extend(format!("{name} = {}\n", quote_setting(value).at("write", &conf)?).bytes());
     }
     write_atomically(&conf, &text)?;
+    HostSettings::detach(data_dir)?;
     for file in fs::read_dir(data_dir).at("read", data_dir)?.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
-        let is_mark = name.starts_with("pgha.") && ![HBA_FILE, IDENT_FILE].contains(&&*name);
+        let is_mark =
+            name.starts_with("pgha.") && ![HBA_FILE, HOST_FILE, IDENT_FILE].contains(&&*name);
         // The last command line is that of the replay, without autovacuum and with little memory.
         if is_mark || name == "postmaster.opts" {
             fs::remove_file(file.path()).at("remove", &file.path())?;

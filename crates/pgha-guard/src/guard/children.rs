@@ -85,7 +85,8 @@ pub(super) fn unblock_signals() -> io::Result<()> {
 const LOG_BYTES_MAX: u64 = 64 << 20;
 
 fn open_log(start: &Start) -> io::Result<File> {
-    let length = fs::metadata(&start.log_path).map_or(0, |metadata| metadata.len());
+    // A link leads to a log that the host rotates.
+    let length = fs::symlink_metadata(&start.log_path).map_or(0, |metadata| metadata.len());
     if length > LOG_BYTES_MAX {
         // If the rename fails, the log is still usable.
         let _ = fs::rename(&start.log_path, start.log_path.with_extension("log.old"));

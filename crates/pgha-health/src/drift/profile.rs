@@ -155,6 +155,12 @@ fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) {
         let is_present = paths.iter().any(|path| open(path).is_some());
         profile.items.insert(name.clone(), presence(is_present));
     }
+    if inventory.installed.contains_key("library pg_cron") {
+        // Its jobs log in from whichever host is primary.
+        let passwords = std::env::home_dir().and_then(|home| open(&home.join(".pgpass")));
+        let name = "~/.pgpass for pg_cron".to_owned();
+        profile.items.insert(name, presence(passwords.is_some()));
+    }
     for (name, path) in &inventory.contents {
         let content = open(path).and_then(|file| {
             let (size, mut start) = (file.metadata().ok()?.len(), Vec::new());

@@ -1,5 +1,5 @@
 //! Detects that PostgreSQL's binary or one of its libraries was replaced while it runs, which
-//! counts as a pending restart.
+//! counts as a pending restart, and whether that has broken the running server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,18 +8,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::PendingValue;
+use pgha_core::profile::Readiness;
+use pgha_core::report::{Finding, PendingValue};
 use pgha_data::Version;
 use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::{Binaries, Event};
-use pgha_node::postgres::LocalPostgres;
-use pgha_postgres::Session;
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
+use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::HealthMonitor;
+use crate::{HealthMonitor, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A package manager replaces files one by one, so the libraries are tried at each poll for this long.
+const INSTALL_PERIOD: Duration = Duration::from_secs(30);
+/// Later they are tried this often, as it takes a session in each database.
+const LOAD_INTERVAL: Duration = Duration::from_secs(120);
+/// The name of the finding that the running server cannot load the installed libraries.
+pub const BROKEN_BINARIES: &str = "broken binaries";
 
 /// The installed version, with the inode and change time of the binary that reported it.
 type Installed = Option<((u64, i64), Version)>;
@@ -33,7 +41,8 @@ pub(super) async fn watch(
     let Some(server) = &monitor.node.server else {
         return;
     };
-    let mut installed = None;
+    let (mut installed, mut pending) = (None, BTreeMap::new());
+    let (mut changed_at, mut loaded_at) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
             () = tick::next(POLL_INTERVAL) => {}
@@ -42,16 +51,47 @@ pub(super) async fn watch(
         let Some(session) = session.borrow().clone() else {
             continue;
         };
-        let (server, running) = (Arc::clone(server), session.version());
-        let read = move || (compare(&server, running, &mut installed), installed);
+        let (own, running) = (Arc::clone(server), session.version());
+        let read = move || (compare(&own, running, &mut installed), installed);
         let Ok((binaries, known)) = tokio::task::spawn_blocking(read).await else {
             return;
         };
         installed = known;
-        if let Some(binaries) = binaries.filter(|_| !session.is_closed()) {
-            monitor.node.send(Event::Binaries(binaries));
+        let Some(binaries) = binaries.filter(|_| !session.is_closed()) else {
+            continue;
+        };
+        if pending != binaries.pending {
+            (pending, changed_at) = (binaries.pending.clone(), Instant::now());
         }
+        monitor.node.send(Event::Binaries(binaries));
+        let is_due = changed_at.elapsed() < INSTALL_PERIOD || loaded_at.elapsed() >= LOAD_INTERVAL;
+        let error = match pending.is_empty() {
+            true => None,
+            false if is_due => load_error(server).await.unwrap_or_default(),
+            false => continue,
+        };
+        loaded_at = Instant::now();
+        let finding = error.map(|why| Finding {
+            text: format!("the running PostgreSQL cannot load the libraries of the upgraded package: {why}"),
+            hint: "pgha restarts it unless the cluster is paused; otherwise run `pgha-ctl restart --pending`".to_owned(),
+        });
+        let findings = &monitor.node.findings;
+        findings.set_ranked(BROKEN_BINARIES, finding, Readiness::Differs);
     }
+}
+
+/// The error with which a new session fails to load PL/pgSQL or an extension, if a restart cures it.
+async fn load_error(server: &LocalPostgres) -> Result<Option<String>, SessionError> {
+    let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
+    let loaded = session.query("LOAD '$libdir/plpgsql'", STATEMENT_TIMEOUT);
+    let errors = match loaded.await {
+        Err(SessionError::Server { message, .. }) => vec![message],
+        _ => Vec::from_iter(
+            (sql::drill::broken_libraries(&session, STATEMENT_TIMEOUT).await?).into_values(),
+        ),
+    };
+    // The words of glibc and of musl.
+    Ok(errors.into_iter().find(|why| why.contains(" symbol")))
 }
 
 /// Compares the running binaries with the installed ones. `None` if PostgreSQL is not running, or

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use crate::{HealthMonitor, checks, drift};
 
+pub use binaries::BROKEN_BINARIES;
 pub use takeover::refused_lines;
 
 /// Starts the health checks.

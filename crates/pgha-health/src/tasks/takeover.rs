@@ -13,7 +13,7 @@ use pgha_core::report::Finding;
 use pgha_data::config::{
     self, UserParameters, alter_system_settings, disabled_lines, fingerprint, restore_include,
 };
-use pgha_data::existing::edited_original_rules;
+use pgha_data::existing::{edited_original_rules, edited_original_settings};
 use pgha_data::{FileError, has_ignored_hba_edits};
 use pgha_node::context::Event;
 use pgha_node::postgres::{LocalPostgres, SLOT_SYNC_MIN_VERSION, STATEMENT_TIMEOUT};
@@ -50,6 +50,8 @@ struct TakeoverMonitor {
     altered: BTreeMap<String, u64>,
     /// The automatically sized parameters at the last poll.
     fitted: BTreeMap<String, String>,
+    /// Why the certificate in PostgreSQL's own files was unusable at the last poll.
+    certificate_error: Option<String>,
 }
 
 /// Polls until the process exits.
@@ -68,6 +70,7 @@ pub(super) async fn watch(
         last_trial: None,
         altered: BTreeMap::new(),
         fitted: BTreeMap::new(),
+        certificate_error: None,
     };
     loop {
         tick::next(POLL_INTERVAL).await;
@@ -87,6 +90,9 @@ struct DataDirState {
     /// Whether `postgresql.conf` had lost the line by which PostgreSQL reads pgha's settings.
     lost_include: Result<bool, FileError>,
     unread_rules: Option<PathBuf>,
+    unread_settings: Option<(PathBuf, Vec<String>)>,
+    certificate_error: Option<String>,
+    missing_host_files: Option<Finding>,
     altered: BTreeMap<String, String>,
     fitted: BTreeMap<String, String>,
     parameters: UserParameters,
@@ -119,6 +125,11 @@ impl DataDirState {
             unread_rules: has_ignored_hba_edits(data_dir)
                 .then(|| data_dir.join("pg_hba.conf"))
                 .or_else(|| edited_original_rules(data_dir, server.marked_at()?)),
+            unread_settings: (server.marked_at())
+                .and_then(|since| edited_original_settings(data_dir, since, &parameters)),
+            certificate_error: (server.certificate_in_files(&parameters))
+                .and_then(|files| files.read_error()),
+            missing_host_files: server.publish_host_files(),
             altered: alter_system_settings(data_dir),
             fitted,
             parameters,
@@ -160,6 +171,13 @@ impl TakeoverMonitor {
             }
         }
         self.report_manual_changes(data.unread_rules, data.altered);
+        let findings = &self.monitor.node.findings;
+        findings.warn("host files", data.missing_host_files);
+        findings.warn(
+            "postgresql.conf",
+            data.unread_settings.map(unread_settings_finding),
+        );
+        self.check_certificate(data.certificate_error);
         // Operators may set a size in PostgreSQL's files, or change a container's limit, without
         // going through pgha.
         if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
@@ -199,6 +217,22 @@ impl TakeoverMonitor {
         if altered != self.altered {
             self.altered.clone_from(&altered);
             self.send_event(Event::Altered(altered));
+        }
+    }
+
+    /// A member that lacks an adopted server's certificate uses a generated one until it gets it.
+    fn check_certificate(&mut self, error: Option<String>) {
+        let finding = error.as_ref().map(|why| Finding {
+            text: format!(
+                "clients cannot verify this member, which lacks the server's certificate: {why}"
+            ),
+            hint: "copy the certificate and its key to this host, with their owner and mode"
+                .to_owned(),
+        });
+        let findings = &self.monitor.node.findings;
+        findings.set_ranked("server certificate", finding, Readiness::Differs);
+        if std::mem::replace(&mut self.certificate_error, error) != self.certificate_error {
+            self.send_event(Event::ApplyParameters);
         }
     }
 
@@ -293,6 +327,17 @@ fn check_config_files(server: &LocalPostgres) -> Option<Finding> {
                needs to read its configuration"
             .to_owned(),
     })
+}
+
+fn unread_settings_finding((file, names): (PathBuf, Vec<String>)) -> Finding {
+    Finding {
+        text: format!(
+            "{} was edited, but PostgreSQL does not use that file, so its values of {} are not in effect",
+            file.display(),
+            names.join(", ")
+        ),
+        hint: "set each with `pgha-ctl settings set postgres.parameters.NAME=VALUE`, or revert the file".to_owned(),
+    }
 }
 
 fn obstacles_finding(obstacles: &[String]) -> Option<Finding> {

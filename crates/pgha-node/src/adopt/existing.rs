@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use pgha_core::formation::ExistingData;
+use pgha_core::settings::LISTEN_ADDRESSES;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
+use pgha_data::config::LocalNetworks;
 use pgha_data::control::ClusterState;
 use pgha_data::existing::{
-    AdoptedServer, RESTORED_PREFIX, UNFINISHED_RESTORE, restored_settings, rules_by_address,
-    stored_superusers,
+    AdoptedServer, RESTORED_PREFIX, UNFINISHED_RESTORE, is_untouched, listen_setting,
+    resolve_addresses, restored_settings, rules_by_address, stored_superusers,
 };
 use pgha_data::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
@@ -60,7 +63,7 @@ impl ExistingCluster {
         let mut parameters = BTreeMap::new();
         if let Some(found) = &found {
             check_superuser(server)?;
-            let mut preserved = AdoptedServer::read(&server.layout.data_dir)?;
+            let mut preserved = read_server(server)?;
             if let Some(why) = unpreservable_rejects(&preserved.access).first() {
                 bail!("{why}, then start pgha again");
             }
@@ -90,6 +93,7 @@ impl ExistingCluster {
             lsn: found.map_or(0, |found| found.end.0),
             major_version: 0,
             is_primary: found.is_some_and(|found| found.is_primary),
+            is_untouched: found.is_some_and(|found| found.is_untouched),
             parameters: self.parameters.clone().into_iter().collect(),
         }
     }
@@ -121,7 +125,7 @@ impl ExistingCluster {
     pub fn preserve_config(&self) -> anyhow::Result<()> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
-        let preserved = AdoptedServer::read(data_dir)?;
+        let preserved = read_server(server)?;
         preserved.write(data_dir)?;
         // An earlier cluster that never formed rejected this data. Remove the marker, or every
         // clone would inherit it.
@@ -153,6 +157,12 @@ impl ExistingCluster {
         Ok(data_dir.clone())
     }
 
+    /// Whether an operator has moved the data away since it was inspected.
+    pub fn was_moved(&self) -> bool {
+        let server = self.server.as_ref().filter(|_| self.found.is_some());
+        server.is_some_and(|it| !it.layout.data_dir.join("PG_VERSION").exists())
+    }
+
     /// Whether this data was rejected, possibly by a cluster that never forms.
     pub fn is_rejected(&self) -> bool {
         let marker = self
@@ -161,6 +171,33 @@ impl ExistingCluster {
             .map(|server| Marker::read(&server.layout.run_dir));
         matches!(marker, Some(Ok(Some(marker))) if marker.epoch == pgha_core::Epoch::NONE)
     }
+}
+
+/// Reads the server's configuration, and adds what depends on its binaries and on the members.
+pub(super) fn read_server(server: &LocalPostgres) -> anyhow::Result<AdoptedServer> {
+    let mut adopted = AdoptedServer::read(&server.layout.data_dir)?;
+    let Some(listed) = &adopted.listen_addresses else {
+        return Ok(adopted);
+    };
+    let own = resolve_addresses(server.config.advertised.proxy_read_write.host());
+    let peers = server.config.peers.iter().map(|(_, address)| address);
+    let peers = Vec::from_iter(peers.flat_map(|it| resolve_addresses(it.host())));
+    let setting = listen_setting(listed, &LocalNetworks::read()?, (&own, &peers));
+    let setting = setting.map(|value| (LISTEN_ADDRESSES.to_owned(), value));
+    adopted.settings.cluster.extend(setting);
+    let directories = adopted.host.socket_dirs.take();
+    adopted.host.socket_dirs =
+        directories.or_else(|| default_value(server, "unix_socket_directories"));
+    Ok(adopted)
+}
+
+/// The value of a parameter that `postgresql.conf` does not set, if this version has the parameter.
+pub(super) fn default_value(server: &LocalPostgres, name: &str) -> Option<String> {
+    let mut postgres = Command::new(server.installation().binary("postgres"));
+    postgres.args(["-C", name, "--config-file=/dev/null", "-D"]);
+    let output = postgres.arg(&server.layout.data_dir).output().ok()?;
+    let value = String::from_utf8_lossy(output.stdout.trim_ascii());
+    output.status.success().then(|| value.into_owned())
 }
 
 /// Inspects data that no cluster has marked. Unusable data is an error: if this member appeared
@@ -241,6 +278,7 @@ fn found(server: &LocalPostgres, cluster: &Cluster) -> ExistingData {
         system_identifier: control.system_identifier,
         timeline,
         end,
+        is_untouched: is_untouched(data_dir),
         is_primary: !ran_as_standby && !starts_as_standby && !cluster.backup_label,
     }
 }

@@ -1,5 +1,6 @@
 //! Adoption of an existing PostgreSQL database: checks for obstacles, and takes it over.
 
+mod differences;
 mod existing;
 mod managers;
 mod plan;
@@ -17,6 +18,7 @@ use pgha_core::report::Finding;
 
 use crate::postgres::LocalPostgres;
 
+pub use differences::Difference;
 pub use existing::ExistingCluster;
 pub use running::{describe_foreign_server, refuse_running};
 

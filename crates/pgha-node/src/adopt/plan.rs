@@ -7,9 +7,11 @@ use pgha_config::Config;
 use pgha_core::report::Finding;
 use pgha_data::DataDirectory;
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{AdoptedServer, rules_by_address, stored_superusers};
+use pgha_data::existing::{rules_by_address, stored_superusers};
 use serde::{Serialize, Serializer};
 
+use super::differences::{self, Difference};
+use super::existing::read_server;
 use super::preflight::{self, Environment};
 use super::{managers, obstacles, running};
 use crate::postgres::{LocalPostgres, find_binaries};
@@ -30,6 +32,8 @@ pub(super) struct Plan {
     /// What has to be stopped before adoption.
     #[serde(serialize_with = "serialize_steps")]
     pub(super) first: Vec<Finding>,
+    /// Everything that clients and tools can notice.
+    pub(super) differences: Vec<Difference>,
     /// The port that PostgreSQL had.
     pub(super) port: u16,
     /// PostgreSQL's new port, used for replication.
@@ -99,10 +103,11 @@ impl Plan {
                 hint: running::stop_command(running, &pg_ctl, data_dir),
             });
         }
-        let mut preserved = AdoptedServer::read(data_dir)?;
+        let mut preserved = read_server(&server)?;
         preserved
             .settings
             .protect_lagging_slots(&preserved.slots, cluster.control.checkpoint);
+        preserved.settings.cluster = with_sync_mode(config, preserved.settings.cluster);
         let superusers = stored_superusers(data_dir);
         let superuser_exists =
             superusers.is_empty() || superusers.contains(&server.config.postgres.superuser);
@@ -126,6 +131,7 @@ impl Plan {
             obstacles: preflight::obstacles(&server, &preserved, cluster.control.system_identifier),
             environment: foreign.and_then(|it| preflight::environment(&server, &it)),
             first,
+            differences: differences::find(&server, &preserved)?,
             port: preserved.port,
             postgres_port: config.postgres.listen.port(),
             application_port: config.listeners.proxy_read_write.port(),
@@ -135,7 +141,7 @@ impl Plan {
                 .into_iter()
                 .map(|changed| change(&changed.name, changed.was, changed.now))
                 .collect(),
-            cluster_parameters: with_sync_mode(config, preserved.settings.cluster),
+            cluster_parameters: preserved.settings.cluster,
             rules: rules
                 .changed
                 .into_iter()
@@ -205,36 +211,8 @@ pub(super) fn text(plan: &Plan) -> String {
         ));
     }
     section("First:", first);
-    let mut changes = vec![
-        format!(
-            "port {}: routes applications to the primary",
-            plan.application_port
-        ),
-        format!(
-            "port {}: PostgreSQL itself, for replication",
-            plan.postgres_port
-        ),
-    ];
-    if ![plan.application_port, plan.postgres_port].contains(&plan.port) {
-        changes.push(format!("port {}: no longer used", plan.port));
-    }
-    changes.push(format!("new roles: {}", plan.new_roles.join(", ")));
-    let text = "LD_PRELOAD: PostgreSQL runs with pgha's library, which checks the lease, keeps commits \
-                waiting for a standby, and stops tables from growing on a full disk";
-    changes.push(text.to_owned());
-    let parameters = plan.parameters.iter();
-    changes.extend(parameters.map(|changed| {
-        format!(
-            "{}: {} becomes {}",
-            changed.name,
-            display_value(&changed.was),
-            display_value(&changed.now)
-        )
-    }));
-    section("What changes:", changes);
-    let rules = plan.rules.iter();
-    let rules = rules.map(|AdoptedValue { was, now, .. }| format!("{was}\n    now {now}"));
-    section("Changes to pg_hba.conf:", rules.collect());
+    let differences = plan.differences.iter().map(Difference::to_string);
+    section("What changes:", differences.collect());
     let parameters = plan.cluster_parameters.iter();
     let parameters = parameters.map(|(name, value)| format!("{name} = {value}"));
     section(
@@ -245,13 +223,7 @@ pub(super) fn text(plan: &Plan) -> String {
         "Replication slots that are kept (drop any whose standby no longer exists):",
         plan.slots.clone(),
     );
-    lines.push(String::new());
-    lines.push("All other data, roles, passwords, settings and rules are unchanged.".to_owned());
     lines.join("\n") + "\n"
-}
-
-fn display_value(value: &str) -> &str {
-    if value.is_empty() { "(empty)" } else { value }
 }
 
 /// Writes findings with the field names that the released JSON has.

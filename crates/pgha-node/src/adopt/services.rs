@@ -38,6 +38,18 @@ pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Finding> {
     found
 }
 
+/// Debian's enabled backup timers and services, which use the Unix socket.
+pub(super) fn backup_units(root: &Path) -> Vec<String> {
+    let wanted = list(&root.join(WANTS_DIR)).into_iter();
+    let units = wanted.flat_map(|directory| list(&directory));
+    let names = units.filter_map(|link| Some(link.file_name()?.to_str()?.to_owned()));
+    let kinds = ["pg_basebackup@", "pg_dump@", "pg_receivewal@"];
+    let names = names.filter(|name| kinds.iter().any(|kind| name.starts_with(kind)));
+    names
+        .map(|name| format!("{name}, which runs only on this host"))
+        .collect()
+}
+
 fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Finding> {
     let unit = link.file_name()?.to_str()?;
     let name = unit.strip_suffix(".service")?;

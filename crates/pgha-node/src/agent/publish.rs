@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pgha_core::backlog::Backlog;
 use pgha_core::decide::{Action, Decision, ReceivedReport, Tree, pools_paused_for, slot_finding};
@@ -144,6 +145,8 @@ impl Agent {
             facts: Facts {
                 hiccups: self.hiccups.recent.clone(),
                 primary_port: self.context.node.primary_port.get().copied().flatten(),
+                sidecar_id: Some(format!("{:x}", self.context.node.nonce.0)),
+                restarts_sidecar: self.context.node.restarts_sidecar.load(Ordering::Acquire),
                 postgres_version: self.binaries.version.clone(),
                 ..facts
             },

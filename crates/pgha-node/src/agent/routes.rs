@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
+use pgha_core::clients::POOLED;
 use pgha_core::decide::{ReceivedReport, ReplayProgress};
 use pgha_core::report::{MemberReport, ReadStatus, Role};
 use pgha_core::settings::ReadMode;
-use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
+use pgha_core::{
+    ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason, Settings,
+};
 use pgha_guard::clock;
 use pgha_proxy::{OriginKey, Origins, Postmaster, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 use pgha_raft::StateView;
@@ -58,6 +62,7 @@ impl Agent {
             fallback_to_primary: settings.read_fallback_to_primary
                 || settings.read_mode == ReadMode::Primary,
             origins,
+            listen_networks: self.listen_networks(settings),
         };
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let admitted = self.readers.are_admitted(reading, clock::now());
@@ -71,6 +76,18 @@ impl Agent {
             }
             changed
         });
+    }
+
+    /// The addresses that this member's own configuration names are open in any case.
+    fn listen_networks(&self, settings: &Settings) -> Option<Vec<IpNet>> {
+        let (mut networks, config) = (settings.listen_networks()?, &self.context.node.config);
+        let (ports, moving) = (&config.listeners, &config.virtual_ip);
+        let bound = [ports.proxy_read_write.ip(), ports.proxy_read_only.ip()];
+        let moving = moving.primary.iter().chain(&moving.read_only);
+        let pooled = config.pooler.as_ref().map(|_| POOLED);
+        let named = moving.map(IpNet::addr).chain(bound).chain(pooled);
+        networks.extend(named.map(IpNet::from));
+        Some(networks)
     }
 
     /// The local PostgreSQL, or why it gets no clients.

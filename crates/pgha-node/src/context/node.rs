@@ -1,8 +1,11 @@
 //! The part of a member that every feature needs: its configuration, its PostgreSQL, its view of
 //! the cluster and its findings.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
+use parking_lot::Mutex;
 use pgha_config::Config;
 use pgha_core::report::MemberState;
 use pgha_core::{Nonce, Reason};
@@ -34,6 +37,10 @@ pub struct Node {
     pub session_proxies: SessionProxies,
     /// The port of `proxy.primary`, if it could be bound.
     pub primary_port: OnceLock<Option<u16>>,
+    /// This sidecar waits for its turn to restart.
+    pub restarts_sidecar: AtomicBool,
+    /// When a sidecar with a copy of this member's store last called.
+    pub copy_seen_at: Mutex<Option<Instant>>,
     joined: OnceLock<Arc<Joined>>,
     agent: OnceLock<mpsc::UnboundedSender<Event>>,
 }
@@ -59,6 +66,8 @@ impl Node {
             wake,
             session_proxies: SessionProxies::default(),
             primary_port: OnceLock::new(),
+            restarts_sidecar: AtomicBool::new(false),
+            copy_seen_at: Mutex::default(),
             joined: OnceLock::new(),
             agent: OnceLock::new(),
         }

@@ -9,6 +9,8 @@ use super::Formation;
 use super::join::{Refusal, refuse};
 use crate::peers::{HELLO_TIMEOUT, PeerAddresses, ask_peers};
 
+const UNTOUCHED: &str = "it is an empty cluster, and another member has data";
+
 impl Formation {
     /// Keeps or rejects the existing data before Raft, and so PostgreSQL, starts. Repeating this,
     /// even in a later process, gives the same decision.
@@ -22,11 +24,15 @@ impl Formation {
                 tracing::info!(timeline = %found.timeline, end = %found.end, "using this member's existing data as the cluster's initial data");
                 return self.keep_data();
             }
+            Some(adopted) if adopted.system_identifier != found.system_identifier => {
+                Some(UNTOUCHED.to_owned())
+            }
             Some(adopted) => self.find_divergence(&found, &adopted, seeds).await?,
             None => match self.cluster_system_identifier(seeds).await? {
                 theirs if theirs == found.system_identifier => {
                     Some("the cluster has been running without it".to_owned())
                 }
+                _ if found.is_untouched => Some(UNTOUCHED.to_owned()),
                 // The agent reports both identifiers and leaves the data untouched.
                 _ => return Ok(()),
             },

@@ -2,6 +2,7 @@
 //! answering them and binding the store. [`pgha_core::formation::next`] decides each step.
 
 mod bind;
+mod copy;
 mod data;
 mod discover;
 pub mod join;
@@ -31,6 +32,8 @@ pub struct Formation {
     config: Arc<Config>,
     pub(crate) store: Store,
     store_corrupt: bool,
+    /// Distinguishes this sidecar from one that runs with a copy of its store.
+    process: u64,
     /// The generation that invalidated an earlier store of this member; 0 for none.
     superseding_generation: Generation,
     /// What the data directory holds.
@@ -59,6 +62,7 @@ impl Formation {
             config,
             store,
             store_corrupt,
+            process: rand::random(),
             superseding_generation,
             existing,
             started,
@@ -136,6 +140,7 @@ impl Formation {
             from_store_id: me.store_id.0,
             peers: wire_peers(&me.peers),
             compare,
+            from_process: 0,
         }
     }
 
@@ -169,6 +174,7 @@ impl Formation {
             has_source: me.has_source,
             addresses: Some((&self.config.addresses()).into()),
             knows: Level::KNOWN.0,
+            process: self.process,
             tags: self.config.tags.clone(),
             ..v1::HelloReply::default()
         }

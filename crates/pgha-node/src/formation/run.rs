@@ -21,7 +21,7 @@ use crate::store_rollback::StoreRollback;
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Fits within the startup wait, during which a member grants nothing. A peer that is silent now
 /// reports when it returns.
-const RESUME_HELLO_TIMEOUT: Duration = Duration::from_millis(600);
+pub(super) const RESUME_HELLO_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The result of formation.
 pub enum Outcome {
@@ -118,6 +118,12 @@ impl Formation {
             .iter()
             .map(|(name, reply)| (name.clone(), reply.as_ref().map(hello)));
         match next(&me, own.as_ref(), &answers.collect()) {
+            // The next process inspects the data directory again.
+            FormationStep::Wait(Reason::SystemIdentifiersDiffer, _)
+                if self.existing.was_moved() =>
+            {
+                restart::reexec()
+            }
             FormationStep::Wait(reason, text) => Err(Refusal::error(reason, text)),
             FormationStep::Form {
                 cluster_id,
@@ -193,14 +199,18 @@ impl Formation {
         let _ = tokio::time::timeout(POLL_INTERVAL, self.bound.notified()).await;
     }
 
-    /// Returns the members' replies once none runs a binary that is too old. Raft must not start
-    /// before: this member could raise the feature level, which would stop the old members.
+    /// Returns the members' replies once none runs a binary that is too old, and this one is no copy.
+    /// Raft must not start before: this member could raise the feature level, which would stop the old members.
     async fn await_supported_members(
         &self,
         waiting: &watch::Sender<(Reason, String)>,
     ) -> Vec<v1::HelloReply> {
         loop {
-            let replies = self.ask_members().await;
+            let (replies, original) = tokio::join!(self.ask_members(), self.find_original());
+            if let Some(refusal) = original {
+                self.wait(waiting, refusal).await;
+                continue;
+            }
             let mut members = replies.iter().map(hello);
             match members.try_for_each(|member| member.knows.check_member(&member.name)) {
                 Ok(()) => return replies,

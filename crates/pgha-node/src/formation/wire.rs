@@ -41,6 +41,7 @@ pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
             timeline: TimelineId(data.timeline),
             end: Lsn(data.lsn),
             is_primary: data.is_primary,
+            is_untouched: data.is_untouched,
         }),
         is_witness: reply.witness,
         has_source: reply.has_source,

@@ -34,11 +34,10 @@ pub fn change(change: &Change) -> String {
             let tags = member.shown_tags();
             let tags = tags.iter().map(|(key, value)| format!("{key}={value}"));
             let tags: Vec<String> = tags.collect();
-            let tags = match tags.is_empty() {
-                true => "no tags".to_owned(),
-                false => tags.join(" "),
-            };
-            format!("{name} has {tags}")
+            match tags.is_empty() {
+                true => format!("{name} is in service and has no tags"),
+                false => format!("{name} has {}", tags.join(" ")),
+            }
         }
         Change::Stop(names) => format!("stopping PostgreSQL on {}", join_names(names)),
         Change::Start(names) => format!("starting PostgreSQL on {}", join_names(names)),

@@ -52,8 +52,8 @@ impl LocalPostgres {
     /// changed.
     pub fn refresh_access(&self, state: &ClusterState) {
         let superuser_changed = self.detect_superuser();
-        // With `local_trust` the rules depend on the data directory, which may be new.
-        let depends_on_data = self.config.postgres.local_trust;
+        // The data directory may be new.
+        let depends_on_data = self.has_plain_socket_rules();
         *self.cache.has_own_role.lock() = None;
         if (superuser_changed || depends_on_data || self.are_generated_files_modified())
             && let Err(error) = self.write_access(state)
@@ -152,7 +152,8 @@ impl LocalPostgres {
             direct: postgres.direct,
             client_auth: postgres.client_auth,
             local_trust: postgres.local_trust,
-            has_sidecar_role: postgres.local_trust && self.has_own_role(),
+            has_sidecar_role: self.has_plain_socket_rules() && self.has_own_role(),
+            listen_networks: state.settings.listen_networks(),
             user_lines,
             server_lines,
             local_networks: LocalNetworks::read()?,

@@ -129,7 +129,7 @@ impl LocalPostgres {
 
     /// Checks pgha's own role. Returns true if the access rules must be rewritten.
     pub async fn check_own_role(&self, session: &Session) -> bool {
-        if !self.config.postgres.local_trust {
+        if !pgha_data::files::blocking_io(|| self.has_plain_socket_rules()) {
             return false;
         }
         let found = session.has_own_role(RESPONSE_TIMEOUT).await.ok();
@@ -173,6 +173,13 @@ impl LocalPostgres {
         let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
         let is_on = parameters.get("ssl").and_then(parse_pg_bool) == Some(true);
         is_on.then(|| self.layout.data_dir.join(file))
+    }
+
+    /// The certificate in PostgreSQL's own files, unless these parameters override it.
+    pub fn certificate_in_files(&self, parameters: &UserParameters) -> Option<ServerCertificate> {
+        let names = ["ssl", "ssl_cert_file", "ssl_key_file"];
+        let is_overridden = names.iter().any(|name| parameters.get(name).is_some());
+        (!is_overridden).then(|| ServerCertificate::in_files(&self.layout.data_dir))?
     }
 
     /// Why members could not replicate over TLS with these parameters, even though PostgreSQL would

@@ -55,6 +55,8 @@ impl LocalPostgres {
                     if let Err(error) = prevented {
                         tracing::warn!(%error, "could not keep `pg_ctl restart` from working");
                     }
+                    // The health checks repeat this, and report a failure.
+                    let _ = blocking_io(|| self.publish_host_files());
                     return postmaster;
                 }
                 sleep(RETRY_DELAY).await;

@@ -103,7 +103,7 @@ impl LocalPostgres {
         self.run.lock().started_at.filter(|_| !is_stopping)
     }
 
-    pub(super) fn supports_syncfs(&self) -> bool {
+    pub(crate) fn supports_syncfs(&self) -> bool {
         // Before Linux 5.8, `syncfs` reports no errors.
         let kernel = nix::sys::utsname::uname().ok();
         let release = kernel.as_ref().and_then(|it| it.release().to_str());

@@ -9,6 +9,7 @@ mod data;
 mod declared_slots;
 mod disk_monitor;
 mod files;
+mod host_files;
 mod jobs;
 mod library;
 mod local;

@@ -59,13 +59,15 @@ impl Worker {
         let _directory = self.directory().await?;
         let (installation, layout) = (self.server().installation(), &self.server().layout);
         blocking_io(|| {
-            check_no_unfinished_job(layout)?;
-            let control = ControlData::read(&installation, &layout.data_dir)?;
-            if control.wal_level != "minimal" || control.state != ControlState::ShutDown {
+            // The start reports unreadable data.
+            let is_reset = ControlData::read(&installation, &layout.data_dir)
+                .is_ok_and(|it| it.wal_level == "minimal" && it.state == ControlState::ShutDown);
+            if !is_reset {
                 return Ok(());
             }
+            check_no_unfinished_job(layout)?;
             tracing::warn!(
-                "starting data whose WAL was reset: dump it, and restore it into a new cluster"
+                "raising wal_level from minimal; after pg_resetwal, dump the data and restore it into a new cluster"
             );
             prepare_primary(&layout.data_dir)?;
             // A lower level would be refused if there is a logical slot.
@@ -161,8 +163,9 @@ fn plan(
     fs::create_dir_all(&server.layout.socket_dir)?;
     settings.write(data_dir)?;
     let mut command = server.command(minimums, settings.parameters.clone())?;
-    if let Some(own_file) = server.sanitize_config_files() {
-        command.args.extend(["-c".to_owned(), own_file]);
+    let more = server.prepare_host_files().into_iter();
+    for setting in more.chain(server.sanitize_config_files()) {
+        command.args.extend(["-c".to_owned(), setting]);
     }
     let mut env = postgres_environment(&server.layout.data_dir);
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
@@ -193,7 +196,7 @@ impl LocalPostgres {
 
     /// Stops a server that an operator has started on this member's data. Its shutdown is immediate,
     /// because a fast one would make the commits that wait for a standby visible.
-    pub(super) fn stop_foreign_server(&self) -> anyhow::Result<()> {
+    pub fn stop_foreign_server(&self) -> anyhow::Result<()> {
         let data_dir = &self.layout.data_dir;
         let is_foreign = |pid: &u32| {
             // Single-user mode has no clients, and may be a repair that takes hours.
@@ -218,7 +221,7 @@ impl LocalPostgres {
     }
 
     /// PostgreSQL's command line.
-    pub(super) fn command(
+    pub(crate) fn command(
         &self,
         minimums: Option<StandbyMinimums>,
         parameters: UserParameters,

@@ -78,6 +78,7 @@ impl LocalPostgres {
         let options = self.start_options(None, parameters.clone());
         let settings = ManagedSettings {
             parameters: self.with_implied_ssl(parameters),
+            certificate: blocking_io(|| self.certificate()),
             ..ManagedSettings::default()
         };
         let installation = &self.installation();

@@ -45,6 +45,8 @@ pub(super) struct Client {
     /// The client's real address.
     pub(super) origin: SocketAddr,
     peer: SocketAddr,
+    /// The address of this host that the client has connected to.
+    pub(super) destination: Option<IpAddr>,
     /// The connection comes from a local pooler.
     pub(super) is_pooled: bool,
     /// The peer is in `proxy.trusted_proxies` and has not sent its PROXY header yet.
@@ -56,9 +58,8 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(stream: TcpStream, peer: SocketAddr, shared: &Shared) -> Self {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        let is_pooled = stream
-            .local_addr()
-            .is_ok_and(|here| here.ip().to_canonical() == POOLED);
+        let destination = stream.local_addr().ok().map(|it| it.ip().to_canonical());
+        let is_pooled = destination.is_some_and(|it| it == POOLED);
         let mut trusted = shared.limits.trusted_proxies.iter();
         Self {
             origin: match is_pooled {
@@ -66,6 +67,7 @@ impl Client {
                 false => peer,
             },
             peer,
+            destination,
             is_pooled,
             expects_proxy_header: !is_pooled && trusted.any(|network| network.contains(&peer.ip())),
             stream,

@@ -11,8 +11,10 @@ use super::waiting::AttemptError;
 use super::{Handshake, HandshakeEnd};
 use crate::limits::Limits;
 use crate::protocol::{
-    CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, TOO_MANY_CONNECTIONS, error_response,
+    CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, REJECTED, TOO_MANY_CONNECTIONS,
+    error_response,
 };
+use crate::routes::Routes;
 use crate::shared::Shared;
 use crate::stats::{Gauge, count};
 use crate::unreachable::{RETRY_FIRST, RETRY_MAX};
@@ -31,6 +33,10 @@ pub(super) async fn wait_for_server(
     let mut held = None;
     loop {
         let routes = shared.routes();
+        // Checked each time: a member that is still joining holds clients without knowing the setting.
+        if let Some(why) = closed_address(&handshake.client, &routes) {
+            return Err(refused(packet, REJECTED, why));
+        }
         let (why, again_at) = match declined.take() {
             Some(upstream) => {
                 match continue_unencrypted(&mut handshake.client, upstream, &shared).await {
@@ -82,6 +88,13 @@ pub(super) async fn wait_for_server(
             }
         }
     }
+}
+
+fn closed_address(client: &Client, routes: &Routes) -> Option<String> {
+    let networks = routes.listen_networks.as_ref()?;
+    let is_open = |address| networks.iter().any(|it| it.contains(&address));
+    (!client.destination.is_some_and(is_open))
+        .then(|| "this address of the server is not in proxy.listen_addresses".to_owned())
 }
 
 /// Returns why a failed attempt may be repeated, or else how the connection ends.

@@ -181,3 +181,18 @@ async fn cancel_requests_go_to_every_replica() {
     here.stop().await;
     there.stop().await;
 }
+
+#[tokio::test]
+async fn a_closed_address_refuses_clients_and_admits_members() {
+    let ((closed, _server), other) = (replica().await, Rig::start());
+    let networks = |network: &str| Some(vec![network.parse().unwrap()]);
+    closed.route(|routes| routes.listen_networks = networks("10.0.0.0/8"));
+    let mut refused = Client::begin_login(closed.read_only).await;
+    refused.expect_error(&["proxy.listen_addresses"]).await;
+    other.route(|routes| {
+        routes.epoch = Epoch(1);
+        routes.read_only = vec![remote("closed", closed.read_only)];
+        routes.listen_networks = networks("127.0.0.0/8");
+    });
+    Client::login(other.read_only).await;
+}

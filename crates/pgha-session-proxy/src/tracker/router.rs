@@ -70,6 +70,7 @@ impl Router {
             unfit_to_read: others.into_iter().map(read_only_target).collect(),
             hold_timeout: self.hold,
             fallback_to_primary: false,
+            listen_networks: None,
             origins: Origins {
                 sends_proxy_header: self.sends_proxy_header,
                 ..Origins::default()

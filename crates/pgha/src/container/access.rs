@@ -6,7 +6,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use pgha_data::existing::{find_config_file, migrate_initial_rules, read_access, read_conf};
+use pgha_data::existing::{
+    HOST_FILE, HostSettings, find_config_file, list_items as items, migrate_initial_rules,
+    read_access, read_conf,
+};
 
 use super::variables::{MemberDir, Variables};
 
@@ -32,6 +35,10 @@ pub(super) fn migrate(variables: &Variables, data: &Path) -> anyhow::Result<()> 
     let method = variables
         .get("PGHA_PG_CLIENT_AUTH")
         .or_else(|| variables.get("POSTGRES_HOST_AUTH_METHOD"));
+    // The container applies the limits in `postgresql.conf` itself, together with its arguments.
+    if data.join("PG_VERSION").exists() && !data.join(HOST_FILE).exists() {
+        HostSettings::detach(data)?;
+    }
     // The sidecar refuses an unknown method, and adopts data without its mark.
     if let Ok(method) = method.unwrap_or("scram-sha-256").parse()
         && data.join("pgha.cluster").exists()
@@ -94,13 +101,6 @@ pub(super) fn apply(
         );
     }
     Ok(())
-}
-
-fn items(list: &str) -> impl Iterator<Item = &str> {
-    let items = list
-        .split(',')
-        .map(|item| item.trim_matches([' ', '"', '\'']));
-    items.filter(|item| !item.is_empty())
 }
 
 #[cfg(test)]

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink,
-};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use nix::fcntl::{FcntlArg, FdFlag, Flock, FlockArg, fcntl};
 use nix::unistd::{Gid, User, getgrouplist, getgroups, setgid, setgroups, setuid};
+
+use pgha_data::sockets;
 
 use super::variables::{MemberDir, Variables};
 
@@ -121,14 +121,17 @@ pub(super) fn make_inheritable(lock: &File) -> nix::Result<()> {
 /// PostgreSQL's socket on its own port.
 pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result<()> {
     let value = |name: &str| settings.get(name).map(String::as_str).unwrap_or_default();
-    let socket = |name: &str| {
-        let port = value(name).rsplit(':').next().unwrap_or_default();
-        format!(".s.PGSQL.{port}")
+    let port = |name: &str| value(name).rsplit(':').next().unwrap_or_default().parse();
+    let (directory, application_port) = (
+        Path::new(value("PGHA_PG_SOCKET_DIR")),
+        port("PGHA_PROXY_RW"),
+    );
+    // The sidecar reports an invalid address.
+    let (Ok(application_port), Ok(port)) = (application_port, port("PGHA_PG_LISTEN")) else {
+        return Ok(());
     };
-    let link = Path::new(value("PGHA_PG_SOCKET_DIR")).join(socket("PGHA_PROXY_RW"));
-    // Remove the link from an earlier start.
-    let _ = fs::remove_file(&link);
-    symlink(socket("PGHA_PG_LISTEN"), &link).with_context(|| {
+    sockets::link(directory, application_port, port).with_context(|| {
+        let link = sockets::socket_path(directory, application_port);
         let link = link.display();
         format!(
             "pgha: could not create {link}: if the file system is read-only, mount a tmpfs on its directory"

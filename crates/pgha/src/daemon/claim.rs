@@ -124,6 +124,9 @@ fn local_postgres(config: &Config) -> anyhow::Result<Option<Arc<LocalPostgres>>>
     let server = Arc::new(LocalPostgres::new(config, installation));
     rundir::check_data_dir(&server)?;
     adopt::refuse_managers(&server)?;
+    if server.is_marked() {
+        server.stop_foreign_server()?;
+    }
     adopt::refuse_running(&server)?;
     // Check the port only if no PostgreSQL of an earlier sidecar can be listening on it.
     let guard = server.guard_options()?;

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use pgha_api::Features;
-use pgha_api::services::{apply_deferred_settings, copy_source_rules, report_reclone_obstacle};
+use pgha_api::services::{
+    OperateService, apply_deferred_settings, copy_source_rules, report_reclone_obstacle,
+};
 use pgha_health::{HealthMonitor, doctor, failover_drill};
 use pgha_node::context::Context;
 use pgha_node::operations::local_operations;
@@ -19,7 +21,7 @@ use crate::container::secret;
 /// already accept events.
 pub(super) fn start(
     context: &Arc<Context>,
-    features: &Features,
+    features: &Arc<Features>,
     pooler_fence: &Arc<PoolerFence>,
 ) -> anyhow::Result<Arc<Routing>> {
     let _entered = features.runtime.enter();
@@ -52,6 +54,11 @@ pub(super) fn start(
             "skipped timelines",
             pgha_node::skipped_timelines::run(Arc::clone(node)),
         );
+        let operate = OperateService {
+            context: Arc::clone(context),
+            features: Arc::clone(features),
+        };
+        node.supervise("package upgrades", operate.restart_broken_members());
         node.supervise("prewarm", prewarm::run(Arc::clone(context)));
     }
     pgha_health::tasks::start(health);

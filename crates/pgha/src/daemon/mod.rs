@@ -218,10 +218,9 @@ async fn run_member(
         "shutdown requests",
         shutdown::forward_repeated_requests(repeated_shutdown.clone(), agent.events()),
     );
-    let health = Arc::clone(&features.health);
     node.supervise(
         "SIGUSR2",
-        replace::watch(replacement, own_context(), health),
+        replace::watch(replacement, own_context(), Arc::clone(&features)),
     );
     let mismatch = identity::wait_for_mismatch(raft, context, binding.raft_id);
     let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;

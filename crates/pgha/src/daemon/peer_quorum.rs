@@ -24,6 +24,8 @@ enum PeerQuorum {
     Reached,
     /// The other voters are a quorum, but too few of them support the primary.
     NotYet,
+    /// Another member restarts first.
+    NotMyTurn,
     /// The other voters are no quorum, even if all of them support the primary.
     Impossible,
 }
@@ -31,12 +33,15 @@ enum PeerQuorum {
 /// Waits until enough other voters support the primary. Fails if the primary would lose its lease.
 pub(super) async fn wait_for_peer_quorum(joined: &Joined, me: &MemberName) -> anyhow::Result<()> {
     let start_wait = joined.raft.state().borrow().state.settings.start_wait();
-    let until = clock::now() + start_wait + GRANTS_TIMEOUT;
+    let mut until = clock::now() + start_wait + GRANTS_TIMEOUT;
     let mut successes = 0;
     loop {
         match check_peers(joined, me) {
             PeerQuorum::Reached => successes += 1,
             PeerQuorum::NotYet => successes = 0,
+            PeerQuorum::NotMyTurn => {
+                (successes, until) = (0, clock::now() + start_wait + GRANTS_TIMEOUT);
+            }
             PeerQuorum::Impossible => {
                 tracing::warn!(
                     "there is no quorum for a primary without this member: writes may stall"
@@ -67,10 +72,18 @@ fn check_peers(joined: &Joined, me: &MemberName) -> PeerQuorum {
     let (now, lease) = (clock::now(), view.state.settings.lease().lease());
     let epoch = view.state.primary().filter(|record| record.opened);
     let epoch = epoch.map(|record| record.epoch);
+    let is_alive = |it: &ReceivedReport| it.refused_at.is_none() && now < it.at + lease / 2;
+    // Members that are signaled together go in the order of their names, and the primary last.
+    let is_primary = view.state.primary().is_some_and(|it| it.node == *me);
+    let goes_first = |(name, it): (&MemberName, &ReceivedReport)| {
+        is_alive(it) && it.report.facts.restarts_sidecar && (name < me || is_primary)
+    };
+    if received.iter().any(goes_first) {
+        return PeerQuorum::NotMyTurn;
+    }
     let supports = |received: &ReceivedReport| {
         let grant = &received.report.grant;
-        let is_alive = received.refused_at.is_none() && now < received.at + lease / 2;
-        is_alive && Some(grant.epoch) == epoch && grant.promised && !grant.silent
+        is_alive(received) && Some(grant.epoch) == epoch && grant.promised && !grant.silent
     };
     let name = |id: &RaftId| role.members.get(id).map(|peer| &peer.name);
     let is_me = |id: &RaftId| name(id) == Some(me);

@@ -1,11 +1,13 @@
-//! Rollout: on SIGUSR2 the sidecar re-executes the binary now installed at its path. The process
+//! Rollout: on SIGUSR2 or `pgha-ctl restart --sidecars`, the sidecar re-executes the binary now installed at its path. The process
 //! keeps its id, and a replica's PostgreSQL keeps running.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use pgha_api::{Features, SidecarRestart};
 use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
 use pgha_health::{HealthMonitor, drift};
@@ -13,10 +15,12 @@ use pgha_node::context::{Context, Joined};
 use pgha_node::membership::hand_over_leadership;
 use pgha_node::operations::local_operations::record_event;
 use pgha_node::operations::primary_change::PrimaryChange;
+use pgha_node::rpc::progress::send_outcome;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use pgha_runtime::restart;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 
 use super::peer_quorum::wait_for_peer_quorum;
@@ -24,6 +28,8 @@ use super::shutdown::is_shutdown_requested;
 
 /// How long to wait for this member to stream after a handover, or to finish cloning.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time for the last reply to leave, before the restart closes its connection.
+const REPLY_DELAY: Duration = Duration::from_millis(100);
 
 /// Handles SIGUSR2, which by default would kill the sidecar. A signal that arrives before this
 /// member has joined stays pending until then.
@@ -33,11 +39,23 @@ pub(super) fn listen_for_sigusr2() -> anyhow::Result<Signal> {
 
 /// Replaces this sidecar on each request. If that is not possible, the sidecar stays as it is and
 /// logs the reason.
-pub(super) async fn watch(mut requests: Signal, context: Arc<Context>, health: Arc<HealthMonitor>) {
-    while requests.recv().await.is_some() {
-        tracing::info!("received SIGUSR2: restarting the sidecar with the installed binary");
-        if let Err(why) = replace_process(&context, &health).await {
-            let why = format!("{why:#}");
+pub(super) async fn watch(mut signals: Signal, context: Arc<Context>, features: Arc<Features>) {
+    let (sender, mut requests) = mpsc::channel(1);
+    features.sidecar_restarts.get_or_init(|| sender);
+    loop {
+        let request = tokio::select! {
+            _ = signals.recv() => None,
+            request = requests.recv() => request,
+        };
+        let Err(why) = replace_process(&context, &features.health, request.as_ref()).await else {
+            continue;
+        };
+        set_restarting(&context, false);
+        let (name, why) = (&context.node.config.name, format!("{why:#}"));
+        if let Some(request) = request {
+            let text = format!("could not restart the sidecar on {name}: {why}");
+            send_outcome(&request.progress, Kind::Failed, text).await;
+        } else {
             tracing::error!(
                 why,
                 "could not restart the sidecar, so the current process keeps running; send SIGUSR2 to retry"
@@ -46,15 +64,43 @@ pub(super) async fn watch(mut requests: Signal, context: Arc<Context>, health: A
     }
 }
 
-async fn replace_process(context: &Arc<Context>, health: &HealthMonitor) -> anyhow::Result<()> {
-    let joined = context
-        .node
+/// Returns only after an error or a dry run.
+async fn replace_process(
+    context: &Arc<Context>,
+    health: &HealthMonitor,
+    request: Option<&SidecarRestart>,
+) -> anyhow::Result<()> {
+    let (node, me) = (&context.node, &context.node.config.name);
+    let joined = node
         .joined()
         .context("this member has not joined a cluster yet")?;
+    match request {
+        None => {
+            tracing::info!("received SIGUSR2: restarting the sidecar with the installed binary");
+        }
+        Some(SidecarRestart {
+            by, dry_run: false, ..
+        }) => {
+            tracing::info!(by, "operator command: restart of the sidecar");
+        }
+        Some(_) => {}
+    }
+    let dry_run = request.filter(|it| it.dry_run);
+    // A primary that has got the signal at the same time must see this before it chooses a successor.
+    let is_streaming = joined.published.borrow().why.state == MemberState::Streaming;
+    set_restarting(context, is_streaming && dry_run.is_none());
     let level = joined.raft.state().borrow().state.level;
     restart::check(level).await?;
-    let me = &context.node.config.name;
     let was_primary = primary_epoch(joined, me).is_some();
+    if let Some(request) = dry_run {
+        let has_replica = joined.raft.state().borrow().state.data_members().count() > 1;
+        ensure!(
+            has_replica || !was_primary,
+            "no other member can be promoted: restart the whole service instead"
+        );
+        send_outcome(&request.progress, Kind::Done, String::new()).await;
+        return Ok(());
+    }
     if was_primary {
         // Check the other voters before the handover as well: the next primary needs their support.
         wait_for_peer_quorum(joined, me).await?;
@@ -62,6 +108,7 @@ async fn replace_process(context: &Arc<Context>, health: &HealthMonitor) -> anyh
         hand_over(context, joined).await?;
     }
     await_replica(joined, was_primary).await?;
+    set_restarting(context, true);
     wait_for_peer_quorum(joined, me).await?;
     hand_over_leadership(joined, me).await;
     ensure!(!is_shutdown_requested(), "the sidecar is shutting down");
@@ -69,7 +116,20 @@ async fn replace_process(context: &Arc<Context>, health: &HealthMonitor) -> anyh
         primary_epoch(joined, me).is_none(),
         "this member has just become primary"
     );
+    if let Some(request) = request {
+        let text = format!("the sidecar on {me} is restarting");
+        send_outcome(&request.progress, Kind::Done, text).await;
+        tokio::time::sleep(REPLY_DELAY).await;
+    }
     restart::reexec()
+}
+
+/// Shows the other members that this one waits for its turn.
+fn set_restarting(context: &Context, is_restarting: bool) {
+    let node = &context.node;
+    node.restarts_sidecar
+        .store(is_restarting, Ordering::Release);
+    node.wake.wake();
 }
 
 /// Nobody has agreed to lose their rows: a package upgrade sends the signal too.

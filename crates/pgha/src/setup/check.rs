@@ -4,11 +4,12 @@ use std::io::Write as _;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, ensure};
 use nix::unistd::{User, geteuid};
 use pgha_config::{ConfigArgs, DATA_DIR};
+use pgha_node::adopt::Difference;
 use pgha_tls::Secrets;
 use serde_json::Value;
 use tempfile::NamedTempFile;
@@ -36,6 +37,37 @@ pub(super) fn check(
     secrets: Option<&Secrets>,
     account: &User,
 ) -> anyhow::Result<CheckedConfig> {
+    let output = run(&["check-config"], config, secrets, account)?;
+    ensure!(output.status.success(), error_of(&output));
+    parse_report(&serde_json::from_slice(&output.stdout)?)
+}
+
+/// Returns what adoption changes. Fails on an obstacle, while the old server still runs.
+pub(super) fn differences(
+    config: &ConfigArgs,
+    secrets: Option<&Secrets>,
+    account: &User,
+) -> anyhow::Result<Vec<Difference>> {
+    let output = run(&["adopt", "--dry-run"], config, secrets, account)?;
+    let plan = serde_json::from_slice::<Value>(&output.stdout);
+    let mut plan = plan.map_err(|_| anyhow!(error_of(&output)))?;
+    let obstacles: Vec<String> = serde_json::from_value(plan["obstacles"].take())?;
+    ensure!(obstacles.is_empty(), obstacles.join("; and "));
+    Ok(serde_json::from_value(plan["differences"].take())?)
+}
+
+fn error_of(output: &Output) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    stderr.trim().trim_start_matches("pgha: ").to_owned()
+}
+
+/// Runs a command of pgha with the planned configuration.
+fn run(
+    words: &[&str],
+    config: &ConfigArgs,
+    secrets: Option<&Secrets>,
+    account: &User,
+) -> anyhow::Result<Output> {
     let mut config = config.clone();
     // The secret file does not exist yet.
     config.unset("secret_file");
@@ -50,7 +82,7 @@ pub(super) fn check(
     };
     file.write_all(config.as_file().as_bytes())?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["check-config", "--output", "json", "--config"]);
+    command.args(words).args(["--output", "json", "--config"]);
     command.arg(file.path()).current_dir("/");
     for (name, _) in std::env::vars_os() {
         // The service will not have these variables.
@@ -64,14 +96,8 @@ pub(super) fn check(
     if geteuid().is_root() {
         command.gid(account.gid.as_raw()).uid(account.uid.as_raw());
     }
-    let output = command
-        .output()
-        .context("could not run `pgha check-config`")?;
-    if !output.status.success() {
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        bail!("{}", stderr.trim().trim_start_matches("pgha: "));
-    }
-    parse_report(&serde_json::from_slice(&output.stdout)?)
+    let output = command.output();
+    output.with_context(|| format!("could not run `pgha {}`", words.join(" ")))
 }
 
 fn parse_report(report: &Value) -> anyhow::Result<CheckedConfig> {

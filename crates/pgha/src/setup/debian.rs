@@ -2,16 +2,14 @@
 //! one, called main, on port 5432.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::bail;
+use pgha_data::existing::is_untouched;
 
 use super::check::CheckedConfig;
 use super::system;
-
-/// The first OID of user objects, which also names their files (`FirstNormalObjectId`).
-const FIRST_NORMAL_OID: u32 = 16384;
 
 /// A cluster, as `pg_lsclusters` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +56,7 @@ pub(super) fn clusters_to_stop(
         match taken {
             _ if is_adopted => found.push(cluster.clone()),
             None => {}
-            Some(_) if is_fresh(&cluster.data_dir) => found.push(cluster.clone()),
+            Some(_) if is_untouched(&cluster.data_dir) => found.push(cluster.clone()),
             Some((key, port)) => bail!(
                 "{key} = {port} conflicts with the port of PostgreSQL {cluster}, which contains \
                  data: adopt it with `--pg-data-dir {}`, or stop and disable it with `{}`",
@@ -68,30 +66,6 @@ pub(super) fn clusters_to_stop(
         }
     }
     Ok(found)
-}
-
-/// Returns true if the cluster has only the tables and databases of `initdb`. Anything unreadable
-/// counts as data.
-fn is_fresh(data_dir: &Path) -> bool {
-    let is_of_initdb = |path: &Path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let digits: String = name.chars().take_while(char::is_ascii_digit).collect();
-        !digits
-            .parse::<u32>()
-            .is_ok_and(|number| number >= FIRST_NORMAL_OID)
-    };
-    let list = |directory: &Path| -> std::io::Result<Vec<PathBuf>> {
-        fs::read_dir(directory)?
-            .map(|entry| Ok(entry?.path()))
-            .collect()
-    };
-    let Ok(databases) = list(&data_dir.join("base")) else {
-        return false;
-    };
-    databases.iter().all(|database| {
-        is_of_initdb(database)
-            && list(database).is_ok_and(|files| files.iter().all(|file| is_of_initdb(file)))
-    })
 }
 
 impl Cluster {
@@ -122,6 +96,9 @@ impl Cluster {
     pub(super) fn describe_stop(&self, checked: &CheckedConfig) -> String {
         let data_dir = self.data_dir.display();
         let data = match self.data_dir == checked.postgres_data {
+            true if is_untouched(&self.data_dir) => {
+                format!("{data_dir} is empty, and is moved aside if another member has data")
+            }
             true => format!("pgha adopts its data in {data_dir}"),
             false => format!("its data stays in {data_dir}"),
         };
@@ -165,6 +142,7 @@ mod tests {
         let stopped = |moves_in: &str| clusters_to_stop(&all, &checked(moves_in));
         let database = directory.path().join("base/5");
         fs::create_dir_all(&database).expect("made");
+        fs::create_dir(directory.path().join("pg_tblspc")).expect("made");
         fs::write(database.join("13441_fsm"), "").expect("written");
         assert_eq!(
             stopped("/new").expect("both"),

@@ -10,6 +10,7 @@ mod system;
 mod terminal;
 
 use std::io::IsTerminal as _;
+use std::net::{IpAddr, TcpListener};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -17,6 +18,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use nix::unistd::{User, geteuid};
 use pgha_config::ConfigArgs;
+use pgha_data::existing::{AdoptedServer, is_untouched};
 use pgha_tls::{ClusterSecret, Secrets};
 
 use crate::{EXIT_USAGE, print};
@@ -26,6 +28,8 @@ use plan::Plan;
 const CONFIG_PATH: &str = "/etc/pgha/pgha.yml";
 /// The account of the service. PostgreSQL refuses root.
 const ACCOUNT: &str = "postgres";
+/// Where the clients of Debian's and Red Hat's packages look for the socket.
+const STANDARD_SOCKET_DIR: &str = "/var/run/postgresql";
 
 /// The command line of `pgha setup`.
 #[derive(Args)]
@@ -47,7 +51,17 @@ pub(crate) struct SetupArgs {
 pub(crate) fn main(args: SetupArgs) -> ExitCode {
     let (dry_run, is_interactive) = (args.dry_run, !args.yes);
     let plan = match prepare(args) {
-        Ok(plan) => plan,
+        Ok(Some(plan)) => plan,
+        Ok(None) => {
+            print("This host is already set up: nothing was changed.\n");
+            if dry_run {
+                return ExitCode::SUCCESS;
+            }
+            return match system::ensure_service() {
+                Ok(()) => ExitCode::SUCCESS,
+                Err(error) => report_failure(&error, 1),
+            };
+        }
         Err(error) => return report_failure(&error, EXIT_USAGE),
     };
     print(&plan.describe());
@@ -72,8 +86,8 @@ fn report_failure(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Gathers and validates all input before anything is changed.
-fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
+/// Gathers and validates all input before anything is changed. `None` if the result is already there.
+fn prepare(args: SetupArgs) -> anyhow::Result<Option<Plan>> {
     let mut config = args.config;
     ensure!(
         args.dry_run || geteuid().is_root(),
@@ -84,10 +98,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
         "--config is for `pgha run`: copy that file to {CONFIG_PATH}, add `peers` and \
          `secret_file` if they are missing, then run `systemctl enable --now pgha`"
     );
-    ensure!(
-        args.replace || !Path::new(CONFIG_PATH).exists(),
-        "{CONFIG_PATH} already exists: start this member with `systemctl start pgha`, or use --replace to set it up again"
-    );
+    let is_repeated = !args.replace && Path::new(CONFIG_PATH).exists();
     if !args.dry_run {
         system::require_service()?;
     }
@@ -108,11 +119,20 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     let kept = keeps.then(|| answers::read_secret(&secret_path));
     let kept = kept.transpose()?;
     let lacks_secret = given.is_none() && kept.is_none() && config.get("tls.ca_file").is_none();
-    if !args.yes && std::io::stdin().is_terminal() {
+    if !args.yes && !is_repeated && std::io::stdin().is_terminal() {
         let typed = answers::ask(&mut config, lacks_secret, terminal::prompt)?;
         given = given.or(typed);
     }
-    answers::complete(&mut config)?;
+    let completed = answers::complete(&mut config);
+    if is_repeated {
+        ensure!(
+            completed.is_ok() && is_set_up(config, given.as_ref(), &secret_path),
+            "{CONFIG_PATH} already exists with other values: start this member with `systemctl start pgha`, or use --replace to set it up again"
+        );
+        return Ok(None);
+    }
+    completed?;
+    keep_local_access(&mut config);
     let is_given = given.is_some();
     let mut secrets = given.or(kept);
     if lacks_secret && secrets.is_none() {
@@ -135,12 +155,20 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     }
     let must_share_secret = !is_given && running.is_none();
     let clusters_to_stop = debian::clusters_to_stop(&debian::clusters(), &checked)?;
+    let data = &checked.postgres_data;
+    let adopts = data.join("PG_VERSION").exists() && !is_untouched(data);
+    // A member that is set up again may be running, and has adopted its data.
+    let differences = match adopts && !data.join("pgha.cluster").exists() && !args.replace {
+        true => check::differences(&config, secrets.as_ref(), &account)?,
+        false => Vec::new(),
+    };
     let directories = directories::to_prepare(&data_dir, &checked, &account)?;
     let disables_remove_ipc = system::is_ipc_removed_at_logout(&account);
     if secrets.is_some() {
         config.set("secret_file", vec![secret_path.display().to_string()]);
     }
-    Ok(Plan {
+    Ok(Some(Plan {
+        differences,
         config,
         account,
         data_dir,
@@ -150,5 +178,34 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
         directories,
         disables_remove_ipc,
         checked,
-    })
+    }))
+}
+
+/// Whether the configuration file has all of these values. Operators may have added others.
+fn is_set_up(mut config: ConfigArgs, given: Option<&Secrets>, secret_path: &Path) -> bool {
+    config.unset("secret_file");
+    let (found, wanted) = (std::fs::read_to_string(CONFIG_PATH), config.as_file());
+    let found = found.unwrap_or_default();
+    wanted
+        .lines()
+        .all(|line| found.lines().any(|it| it == line))
+        && given.is_none_or(|it| answers::read_secret(secret_path).is_ok_and(|own| own == *it))
+}
+
+/// Adds the standard socket, and IPv6 if the server to adopt listens on it.
+fn keep_local_access(config: &mut ConfigArgs) {
+    let socket = ("postgres.client_socket_dir", STANDARD_SOCKET_DIR);
+    let socket = Path::new(socket.1).is_dir().then_some(socket);
+    let data_dir = config.get("postgres.data_dir").map(<[String]>::concat);
+    let data_dir = data_dir.filter(|it| Path::new(it).join("PG_VERSION").exists());
+    let server = data_dir.and_then(|it| AdoptedServer::read(Path::new(&it)).ok());
+    let listened = server.and_then(|it| it.listen_addresses);
+    let has_ipv6 = |it: &IpAddr| it.is_ipv6() && TcpListener::bind((*it, 0)).is_ok();
+    let port = listened.is_some_and(|all| all.iter().any(has_ipv6));
+    let port = port.then_some(("proxy.read_write", "[::]:5432"));
+    for (key, value) in socket.into_iter().chain(port) {
+        if config.get(key).is_none() {
+            config.set(key, vec![value.to_owned()]);
+        }
+    }
 }

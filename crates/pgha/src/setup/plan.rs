@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use pgha_config::ConfigArgs;
+use pgha_node::adopt::Difference;
 use pgha_tls::Secrets;
 
 use super::check::CheckedConfig;
@@ -23,6 +24,8 @@ pub(super) struct Plan {
     pub(super) secrets: Option<Secrets>,
     /// True if the secret did not come from another host, so the others may not have it yet.
     pub(super) must_share_secret: bool,
+    /// What changes for the server that is adopted.
+    pub(super) differences: Vec<Difference>,
     pub(super) clusters_to_stop: Vec<Cluster>,
     pub(super) directories: Vec<ServiceDir>,
     /// True if systemd would otherwise delete PostgreSQL's shared memory.
@@ -59,10 +62,11 @@ impl Plan {
         let warnings = self.checked.warnings.iter();
         let warnings = warnings.map(|warning| format!("warning: {warning}\n"));
         let name = self.config.get("name").unwrap_or_default().concat();
-        format!(
-            "Setting up {name}:\n{}",
-            steps.chain(warnings).collect::<String>()
-        )
+        let differences = self.differences.iter().map(|it| format!("  {it}\n"));
+        let heading = self.differences.first();
+        let heading = heading.map(|_| "What changes for the adopted server:\n".to_owned());
+        let all = steps.chain(heading).chain(differences).chain(warnings);
+        format!("Setting up {name}:\n{}", all.collect::<String>())
     }
 
     fn has_virtual_address(&self) -> bool {
@@ -73,7 +77,7 @@ impl Plan {
     /// The configuration to write.
     pub(super) fn config_text(&self) -> String {
         format!(
-            "# Written by `pgha setup`. To apply a change, run `systemctl reload pgha`.\n\
+            "# Written by `pgha setup`. To apply a change, run `pgha-ctl restart --sidecars`.\n\
              # All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
             self.config.as_file()
         )
@@ -81,9 +85,7 @@ impl Plan {
 
     /// Executes the plan, and returns the operator's next steps.
     pub(super) fn execute(self) -> anyhow::Result<String> {
-        for cluster in &self.clusters_to_stop {
-            cluster.stop()?;
-        }
+        let has_data = self.checked.postgres_data.join("PG_VERSION").exists();
         let (uid, gid) = (self.account.uid.as_raw(), self.account.gid.as_raw());
         if self.disables_remove_ipc {
             system::disable_remove_ipc()?;
@@ -105,12 +107,17 @@ impl Plan {
         }
         // Not world-readable: passwords may be added later.
         system::write(config, &self.config_text(), (0, gid), 0o640)?;
+        // The downtime begins here.
+        for cluster in &self.clusters_to_stop {
+            cluster.stop()?;
+        }
         let status = system::start_service()?;
         let secret = self.data_dir.join("secret");
         let is_new = self.secrets.is_some() && self.must_share_secret;
         let secret = is_new.then_some(secret.as_path());
         let mut text = next_steps(&self.config, &self.checked, secret, &status);
         if is_new
+            && !has_data
             && self
                 .config
                 .get("postgres.superuser_password_file")
@@ -127,7 +134,8 @@ impl Plan {
 
 /// Returns true if another host needs the same flag.
 fn is_shared(key: &str, items: &[String]) -> bool {
-    const OF_ONE_HOST: [&str; 8] = [
+    const OF_ONE_HOST: [&str; 9] = [
+        "postgres.client_socket_dir",
         "advertise",
         "name",
         "postgres.advertise",
@@ -174,7 +182,6 @@ fn next_steps(
         }
     }
     text += "\nRun `pgha-ctl status` on any member to see the cluster status.\n";
-    // Without options, Debian's `psql` tries a socket that no longer exists.
     let mut ports = checked.ports.iter();
     let port = ports.find(|(key, _)| *key == "postgres.listen");
     if let (Some(directory), Some((_, port))) = (&checked.socket_dir, port) {

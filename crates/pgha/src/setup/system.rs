@@ -100,6 +100,11 @@ pub(super) fn start_service() -> anyhow::Result<String> {
     Ok(property("StatusText"))
 }
 
+/// Enables the service, and starts it unless it runs.
+pub(super) fn ensure_service() -> anyhow::Result<()> {
+    shell(&format!("systemctl enable --now {SERVICE}"))
+}
+
 /// Returns a systemd property of the service; empty without systemd.
 pub(super) fn property(name: &str) -> String {
     let shown = Command::new("systemctl")

@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 
 use super::preflight;
+use crate::{Features, SidecarRestart};
 
 /// The checkpoint continues when its client stops waiting.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -115,6 +116,24 @@ fn archive_wal(server: Arc<LocalPostgres>, joined: &Joined) -> Response<Progress
     progress_response(receiver)
 }
 
+/// Passes the request to the task that restarts this sidecar.
+pub(super) fn restart_sidecar(
+    features: &Features,
+    request: &v1::MaintainRequest,
+) -> RpcResult<ProgressStream> {
+    let (progress, receiver) = mpsc::channel(PROGRESS_MAX);
+    let restart = SidecarRestart {
+        by: request.by.clone(),
+        dry_run: request.dry_run,
+        progress,
+    };
+    let requests = features.sidecar_restarts.get();
+    let requests = requests.ok_or_else(|| Status::unavailable("the sidecar is still starting"))?;
+    let busy = |_| Refused::because(RefusalCode::Conflict, "the sidecar is already restarting");
+    requests.try_send(restart).map_err(busy)?;
+    Ok(progress_response(receiver))
+}
+
 fn plan(name: &MemberName, request: &v1::MaintainRequest) -> Result<Record, Status> {
     let requested = requested(&request.by);
     let (kind, title) = match request.what() {
@@ -125,7 +144,7 @@ fn plan(name: &MemberName, request: &v1::MaintainRequest) -> Result<Record, Stat
         What::Checkpoint => ("checkpoint", "checkpoint"),
         What::Verify => ("verify", "scrub"),
         What::AcceptSorting => ("accept_sorting", "acceptance of the collation mismatch"),
-        What::ArchiveWal | What::Unspecified => {
+        What::ArchiveWal | What::RestartSidecar | What::Unspecified => {
             return Err(Status::invalid_argument(
                 "this member does not recognize the requested operation",
             ));

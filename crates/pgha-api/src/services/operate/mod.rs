@@ -2,6 +2,7 @@
 //! answers. The Raft leader commits cluster-wide operations, and each member maintains its own
 //! PostgreSQL.
 
+mod broken_binaries;
 mod cancel;
 mod cluster;
 mod events;
@@ -44,6 +45,9 @@ impl OperateService {
         let joined = self.context.node.require_joined()?;
         let name = MemberName(request.name.clone());
         if name == self.context.node.config.name {
+            if request.what() == v1::maintain_request::What::RestartSidecar {
+                return maintain::restart_sidecar(&self.features, &request);
+            }
             return maintain::run_local(&self.context, &self.features.health, joined, &request)
                 .await;
         }

@@ -31,6 +31,7 @@ pub(super) async fn obstacle(
         | What::Verify
         | What::ArchiveWal
         | What::AcceptSorting
+        | What::RestartSidecar
         | What::Unspecified => None,
     }
 }
