@@ -24,11 +24,26 @@ pub(crate) fn wait_for_guard(Active { pg, board, shared }: Active) {
     }
     let earlier = shared.crashed_backends.fetch_add(1, SeqCst);
     if earlier == PROMPT_EXITS {
+        wait_for_logger();
         sys::kill(board.guard.load(SeqCst).cast_signed(), SIGNAL);
     }
     if earlier >= PROMPT_EXITS {
         connection::disconnect();
         sys::sleep(GUARD_TIMEOUT);
+    }
+}
+
+/// The guard stops `logging_collector` too, whose pipe may still hold the cause of the crash.
+fn wait_for_logger() {
+    const STDERR: c_int = 2;
+    const TRIES: u32 = 20;
+    for _ in 0..TRIES {
+        let has_read_all = !sys::has_unread_bytes(STDERR);
+        // After its last read, the logger still has to write.
+        sys::sleep(sys::SECOND / 1000);
+        if has_read_all {
+            return;
+        }
     }
 }
 

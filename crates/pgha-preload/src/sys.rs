@@ -113,6 +113,7 @@ unsafe extern "C" {
         len: *mut u32,
     ) -> c_int;
     pub(crate) fn gmtime_r(time: *const u64, parts: *mut c_void) -> *mut c_void;
+    fn ioctl(fd: c_int, request: c_long, ...) -> c_int;
     pub(crate) fn mmap(
         at: usize,
         len: usize,
@@ -268,6 +269,14 @@ pub(crate) fn sleep(nanos: u64) {
     let left = &mut [nanos / SECOND, nanos % SECOND];
     // SAFETY: both arguments point to `left`, which the call allows.
     while unsafe { nanosleep(&raw const *left, left) } != 0 && errno().get() == EINTR {}
+}
+
+/// Whether the pipe holds bytes that its reader has not taken yet.
+pub(crate) fn has_unread_bytes(fd: c_int) -> bool {
+    const FIONREAD: c_long = 0x541B;
+    let mut bytes: c_int = 0;
+    // SAFETY: this request writes one `int`.
+    unsafe { ioctl(fd, FIONREAD, &raw mut bytes) == 0 && bytes > 0 }
 }
 
 /// Waits for less than a second until `word` differs from `seen`. Returns false after a timeout or
