@@ -69,7 +69,7 @@ fn on(host: &str, block: &str) -> String {
 
 /// Creates the cluster secret as the guide does, and copies it to the other hosts.
 fn secret() -> String {
-    let create = blocks("Adopt with the Debian package")[1];
+    let create = blocks("Adopt with the Debian package")[2];
     let copy =
         "for host in db2 db3; do cp -p /tmp/hosts/db1/lib/pgha.secret /tmp/hosts/$host/lib; done\n";
     on("db1", create) + copy
