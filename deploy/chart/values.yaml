@@ -113,7 +113,10 @@ pod:
   spread: ScheduleAnyway
   # The pod label that gives a new member its site, or "" for none. Kubernetes 1.35 and later copy this one from the node.
   siteLabel: topology.kubernetes.io/zone
-  # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
+  # Allow an upgrade that loses the quorum because a pod is already down.
+  updateWhileDown: false
+  # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets. Pods other than
+  # the members get them too, except for the rules about other pods.
   spec:
     # A primary switches over before it stops, and waits up to 30 seconds if no replica is available.
     terminationGracePeriodSeconds: 60

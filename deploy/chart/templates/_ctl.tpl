@@ -1,3 +1,14 @@
+{{/* The fields of pod.spec for a pod that is no member. The rules that spread the members would keep it off their nodes. */}}
+{{- define "pgha.otherPodSpec" -}}
+{{- $spec := omit .Values.pod.spec "terminationGracePeriodSeconds" "affinity" "topologySpreadConstraints" }}
+{{- with dig "affinity" "nodeAffinity" nil .Values.pod.spec }}
+{{- $_ := set $spec "affinity" (dict "nodeAffinity" .) }}
+{{- end }}
+{{- with $spec }}
+{{- toYaml . }}
+{{- end }}
+{{- end }}
+
 {{/* The spec of a pod that runs a script with pgha-ctl: a dictionary with `root`, `script` and `arguments`. */}}
 {{- define "pgha.ctlPod" -}}
 {{- $name := include "pgha.name" .root }}
@@ -5,7 +16,7 @@
 {{- range $i := until (int .root.Values.postgres.replicas) }}
 {{- $members = append $members (printf "%s-%d.%s-members:7400" $name $i $name) }}
 {{- end }}
-{{- toYaml (omit .root.Values.pod.spec "terminationGracePeriodSeconds") }}
+{{- include "pgha.otherPodSpec" .root }}
 restartPolicy: Never
 automountServiceAccountToken: false
 enableServiceLinks: false

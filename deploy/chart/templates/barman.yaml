@@ -20,10 +20,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      {{- with .Values.pod.spec.securityContext }}
-      securityContext:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "pgha.otherPodSpec" . | nindent 6 }}
       containers:
         - name: barman
           image: {{ .Values.barman.image }}:{{ .Values.barman.tag }}

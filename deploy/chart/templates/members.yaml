@@ -9,6 +9,21 @@
 {{- fail (printf "postgres.replicas: cannot scale from %d to %d members in one step, because a majority must remain: scale to %d first" $before $replicas (add1 (div $before 2))) }}
 {{- end }}
 {{- end }}
+{{- /* The controller replaces pods from the highest number down, and waits only for those that it has passed. */}}
+{{- $down := list }}
+{{- $last := "" }}
+{{- range until $before }}
+{{- $last = printf "%s-%d" $name . }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $last | default dict) }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}
+{{- end }}
+{{- if not $isReady }}{{ $down = append $down $last }}{{ end }}
+{{- end }}
+{{- $isBareMajority := eq (sub $before (len $down)) (add1 (div $before 2)) }}
+{{- if and $down $isBareMajority (not (has $last $down)) (not .Values.pod.updateWhileDown) }}
+{{- fail (printf "%s not ready, so replacing another pod would stop all writes: repair that first, or accept the outage with --set pod.updateWhileDown=true" (join ", " $down)) }}
+{{- end }}
 {{- /* Kubernetes refuses other claims than those of the first installation. */}}
 {{- $claims := dig "spec" "volumeClaimTemplates" list $found }}
 {{- $size := .Values.postgres.volume.size }}
