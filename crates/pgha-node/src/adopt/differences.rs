@@ -203,7 +203,7 @@ impl Comparison<'_> {
         moved.retain(|name, _| !name.contains('.'));
         moved.extend(server.config.initial.postgres_parameters.clone());
         let parameters = UserParameters::from_file(&moved)?.overridden_by(&server.own_parameters());
-        let is_own = ServerCertificate::in_files(self.data_dir()).is_some();
+        let is_own = self.is_on("ssl");
         let generated = ServerCertificate {
             certificate: server.layout.certificate(),
             key: server.layout.certificate_key(),
