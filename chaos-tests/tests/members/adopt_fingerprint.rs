@@ -92,6 +92,9 @@ async fn adopt(settings: &str, rules: &str) -> anyhow::Result<()> {
         directory,
     };
     let mut old = PlainPostgres::init(&cluster.account, &data, outside.port)?;
+    let included = outside.directory.join("site.conf");
+    cluster.account.write_file(&included, b"", 0o644)?;
+    let settings = format!("{settings}\ninclude '{}'\n", included.display());
     fs::write(data.join("postgresql.conf"), settings)?;
     fs::write(data.join("pg_hba.conf"), format!("{RULES}{rules}"))?;
     old.set("unix_socket_directories", &path_string(&outside.directory));
@@ -123,10 +126,12 @@ async fn adopt(settings: &str, rules: &str) -> anyhow::Result<()> {
     }
     assert_prints(&ctl, &["member", "add", "n1"], &["already a member"]).await?;
 
-    let original = data.join("postgresql.conf.before-pgha");
-    fs::write(original, format!("{settings}\nwork_mem = 123MB\n"))?;
+    fs::write(included, "work_mem = 123MB")?;
     fs::remove_file(&outside.certificate.key)?;
-    let words = ["its values of work_mem", "lacks the server's certificate"];
+    let words = [
+        "work_mem are not in effect",
+        "lacks the server's certificate",
+    ];
     wait::until("both findings", TIMEOUT, || async {
         let printed = ctl.run(&["doctor"]).await?.stdout;
         ensure!(words.iter().all(|it| printed.contains(it)), "{printed}");

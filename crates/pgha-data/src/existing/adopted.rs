@@ -157,7 +157,8 @@ pub fn edited_original_settings(
     let given = read_conf(&original).ok()?;
     let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
     let mut files = given.iter().filter_map(|it| it.file.as_deref());
-    let edited = files.find(|file| modified(file) > Some(adopted_at))?;
+    // A clone gives each file in the data directory a new time.
+    let edited = files.find(|it| !it.starts_with(data_dir) && modified(it) > Some(adopted_at))?;
     let in_effect = read_conf(&generated).ok()?;
     let AdoptedSettings { local, cluster, .. } = AdoptedSettings::classify(&given);
     let cluster = cluster.into_iter().filter(|(name, _)| !name.contains('.'));
