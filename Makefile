@@ -191,7 +191,7 @@ test-versions:
 	@scripts/install.sh test
 	@CARGO="$(CARGO)" scripts/test-versions.sh $(VERSIONS)
 
-DEPLOY = debian adoption rpm build-image image application compose major barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
+DEPLOY = debian adoption ansible rpm build-image image application compose major barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
 test-deploy:
 	@for way in $(or $(subst $(comma), ,$(ONLY)),$(DEPLOY)); do \
 		echo "== $$way"; deploy/test/$$way.sh || exit; \
