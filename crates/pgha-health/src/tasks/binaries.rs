@@ -66,11 +66,13 @@ pub(super) async fn watch(
         monitor.node.send(Event::Binaries(binaries));
         let is_due = changed_at.elapsed() < INSTALL_PERIOD || loaded_at.elapsed() >= LOAD_INTERVAL;
         let error = match pending.is_empty() {
-            true => None,
-            false if is_due => load_error(server).await.unwrap_or_default(),
+            true => Ok(None),
+            false if is_due => load_error(server).await,
             false => continue,
         };
         loaded_at = Instant::now();
+        // A check that could not run does not show that the server works.
+        let Ok(error) = error else { continue };
         let finding = error.map(|why| Finding {
             text: format!("the running PostgreSQL cannot load the libraries of the upgraded package: {why}"),
             hint: "pgha restarts it unless the cluster is paused; otherwise run `pgha-ctl restart --pending`".to_owned(),
