@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use pgha_harness::{Cluster, ClusterOptions, plain, process};
 
 use crate::helpers::{
-    TIMEOUT, finish_converged, kill_primary, path_string, until_logged, until_value,
+    TIMEOUT, finish_converged, kill_primary, path_string, until_logged,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,36 +59,36 @@ async fn a_rewind_keeps_the_log_after_group_write(cluster: &mut Cluster) -> anyh
 }
 
 async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let pg_ctl = |name: &str, arguments: &[&str]| {
+    let pg_ctl = |cluster: &Cluster, name: &str, arguments: &[&str]| {
         let data = path_string(&cluster.member(name)?.postgres_directory());
         let log = format!("{data}/../manual.log");
         let arguments = [&["-D", &data, "-l", &log], arguments].concat();
         let outcome = plain::run_binary(&cluster.account, "pg_ctl", &arguments);
         anyhow::Ok((outcome.is_ok(), fs::read_to_string(log)?))
     };
-    let (has_started, log) = pg_ctl(&cluster.primary().await?, &["restart"])?;
+    let (has_started, log) = pg_ctl(cluster, &cluster.primary().await?, &["restart"])?;
     assert!(
         !has_started && log.contains("use pgha-ctl restart"),
         "{log}"
     );
     cluster.wait_healthy(TIMEOUT).await?;
 
+    // Nothing runs on the host after its crash.
     let primary = cluster.primary().await?;
-    cluster.ctl().run_ok(&["stop", "--all", "--yes"]).await?;
+    kill_primary(cluster, &primary).await?;
     let member = cluster.member(&primary)?;
     let options = format!(
         "-p {} -k {}",
         member.addresses.postgres.port(),
         member.directory.display()
     );
-    let (has_started, log) = pg_ctl(&primary, &["start", "-o", &options])?;
+    let (has_started, log) = pg_ctl(cluster, &primary, &["start", "-o", &options])?;
+    assert!(!has_started && log.contains("use pgha-ctl start"), "{log}");
+    fs::remove_file(member.postgres_directory().join("pgsql_tmp.pgha"))?;
+    let (has_started, log) = pg_ctl(cluster, &primary, &["start", "-o", &options])?;
     assert!(has_started, "{log}");
-    let server = cluster.direct(&primary)?;
-    until_value(&server, "SELECT pg_is_in_recovery()", &false).await?;
-    let insert = server.run("INSERT INTO notes VALUES ('manual')");
-    let outcome = tokio::time::timeout(Duration::from_secs(1), insert).await;
-    assert!(outcome.is_err(), "{outcome:?}");
-    cluster.ctl().run_ok(&["start", "--all", "--yes"]).await?;
+    cluster.member_mut(&primary)?.start()?;
+    let member = cluster.member(&primary)?;
     until_logged(member, "that pgha did not start").await
 }
 

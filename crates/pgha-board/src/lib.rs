@@ -19,6 +19,10 @@ use reserve::Reserve;
 /// any change to a layout or message here. A new sidecar then restarts its replica.
 pub const VERSION: u32 = 1;
 
+/// A configuration file that prevents a start without the library. Backups and `pg_rewind` skip
+/// files with this prefix, so a restored copy starts as a plain server.
+pub const MANUAL_START_FILE: &str = "pgsql_tmp.pgha";
+
 /// The memory that every PostgreSQL process reads. All zeros lets nothing pass.
 #[derive(Debug, Default)]
 #[repr(C)]

@@ -1,11 +1,11 @@
-//! Keeps `pg_ctl` from starting a primary that has no gate and no guard (P1).
+//! Keeps `pg_ctl` from starting a server that has no gate and no guard (P1).
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 
-use crate::config::{INCLUDE_FILE, NO_STANDBY};
-use crate::files::{At as _, FileError, read_if_present};
+use pgha_board::MANUAL_START_FILE;
+
+use crate::files::{At as _, FileError, read_if_present, write_atomically};
 
 /// PostgreSQL quotes this in its error about an invalid argument.
 const NO_RESTART: &str = " \"pgha manages this server: use pgha-ctl restart\"\n";
@@ -20,15 +20,15 @@ pub fn prevent_restart(data_dir: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Makes the commits of a server that is started by hand on a former primary's data wait forever.
-/// pgha writes the file again before its own next start.
-pub fn prevent_commits(data_dir: &Path) -> Result<(), FileError> {
-    let file = data_dir.join(INCLUDE_FILE);
-    let line = format!("synchronous_standby_names = '{NO_STANDBY}'\n");
-    if read_if_present(&file)?.is_none_or(|text| text.ends_with(&line)) {
-        return Ok(());
+/// Makes `pg_ctl start` fail, also after a crash of the host. Single-user mode and pgha's private
+/// postmasters still work, because they read no `hba_file` or name their own.
+pub fn prevent_start(data_dir: &Path) -> Result<(), FileError> {
+    let file = data_dir.join(MANUAL_START_FILE);
+    let text = format!(
+        "hba_file = '/pgha manages this server: use pgha-ctl start, or delete {MANUAL_START_FILE} from a copy'\n"
+    );
+    match read_if_present(&file)? {
+        Some(known) if known == text => Ok(()),
+        _ => write_atomically(&file, text.as_bytes()),
     }
-    let appended = fs::File::options().append(true).open(&file);
-    let appended = appended.and_then(|mut it| it.write_all(line.as_bytes()));
-    appended.at("write", &file)
 }

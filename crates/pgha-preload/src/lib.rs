@@ -7,6 +7,7 @@
 //! | [`connection`] | A backend checks the gate before each `send` and `recv` |
 //! | [`commit`] | No signal ends a commit's wait for a standby |
 //! | [`crash`] | After a crash, backends do not all exit at once |
+//! | [`manual_start`] | PostgreSQL starts only with this library |
 //! | [`reserve`] | Tables do not grow into the disk reserve |
 //!
 //! One file serves PostgreSQL 13 to 19, with glibc and musl. It therefore depends on no layout of a
@@ -26,6 +27,7 @@ pub mod commit;
 pub mod connection;
 pub mod crash;
 pub mod listener;
+pub mod manual_start;
 mod postgres;
 pub mod reserve;
 mod shared;

@@ -188,6 +188,7 @@ pub(crate) mod real {
         fn accept(fd: c_int, address: *mut u8, len: *mut u32) -> c_int;
         fn close(fd: c_int) -> c_int;
         fn epoll_wait(set: c_int, events: *mut EpollEvent, max: c_int, timeout: c_int) -> c_int;
+        fn fopen(path: *const c_char, mode: *const c_char) -> *mut c_void;
         fn listen(fd: c_int, backlog: c_int) -> c_int;
         fn posix_fallocate(fd: c_int, offset: i64, len: i64) -> c_int;
         fn pwrite(fd: c_int, bytes: *const u8, count: usize, offset: i64) -> isize;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
+use pgha_board::MANUAL_START_FILE;
 use pgha_core::decide::slot_name;
 use pgha_core::settings::parse_pg_bool;
 use pgha_core::state::REPLICATION_LIMIT_MIN;
@@ -253,6 +254,7 @@ impl ManagedSettings {
         {
             text.push_str(&format!("{name} = {}\n", quote_setting(value)?));
         }
+        text.push_str(&format!("include_if_exists '{MANUAL_START_FILE}'\n"));
         Ok(text)
     }
 

@@ -217,7 +217,8 @@ impl Comparison<'_> {
         let (file, command) = (settings.render("")?, server.command(None, parameters)?);
         let arguments = command.args.iter().filter_map(|it| it.split_once('='));
         let arguments = arguments.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let lines = file.lines().filter_map(parse_entry);
+        let lines = file.lines().filter(|it| !it.starts_with("include"));
+        let lines = lines.filter_map(parse_entry);
         let mut all: BTreeMap<_, _> = lines.chain(arguments).collect();
         all.retain(|name, _| !name.starts_with("pgha."));
         let conf = self.data_dir().join("postgresql.conf");
@@ -251,7 +252,7 @@ impl Comparison<'_> {
                 continue;
             };
             if !is_same(&was, &now) {
-                let [was, now] = [&was, &now].map(|it| redact::value(&name, it));
+                let was = redact::value(&name, &was);
                 found.push(Difference::new(&name, was, now).affecting(self.affected_by(&name)));
             }
         }
@@ -297,7 +298,8 @@ impl Comparison<'_> {
             .env("PGHOST", socket.unwrap_or_default())
             .env("PGPORT", self.adopted.port.to_string())
             .env("PGDATABASE", database.map_or("postgres", String::as_str))
-            .env("PGCONNECT_TIMEOUT", "5");
+            .env("PGCONNECT_TIMEOUT", "5")
+            .env("PGOPTIONS", "-c statement_timeout=5s");
         let mut jobs = match psql.output() {
             Ok(output) if output.status.success() => {
                 let rows = String::from_utf8_lossy(&output.stdout);

@@ -11,7 +11,7 @@ use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{
-    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, manual_start, modes, restored,
+    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, modes, restored,
     rewound_to, timeline,
 };
 
@@ -69,11 +69,6 @@ impl LocalPostgres {
     /// threads.
     pub fn inspect(&self, primary_run: Option<&PrimaryRun>, ran: bool) -> Inspection {
         modes::repair(&self.layout);
-        if primary_run.is_some()
-            && let Err(error) = manual_start::prevent_commits(&self.layout.data_dir)
-        {
-            tracing::warn!(%error, "could not keep a manual start from acknowledging commits");
-        }
         let mut data = self.inspect_with_retries(ran);
         if let Data::Cluster(cluster) = &mut data {
             cluster.stopped_epoch = self.stopped_epoch(cluster);

@@ -22,7 +22,7 @@ use pgha_data::files::blocking_io;
 use pgha_data::postmaster::{remove_corrupt_lock_files, running_postmaster};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
-    ControlData, IGNORED_PID, own_config, own_logs, prepare_primary, prepare_standby, rewound_to,
+    ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby, rewound_to,
     stale_postmaster_pid, tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
@@ -162,6 +162,7 @@ fn plan(
     };
     fs::create_dir_all(&server.layout.socket_dir)?;
     settings.write(data_dir)?;
+    manual_start::prevent_start(data_dir)?;
     let mut command = server.command(minimums, settings.parameters.clone())?;
     let more = server.prepare_host_files().into_iter();
     for setting in more.chain(server.sanitize_config_files()) {

@@ -42,18 +42,17 @@ pub(super) fn check(
     parse_report(&serde_json::from_slice(&output.stdout)?)
 }
 
-/// Returns what adoption changes. Fails on an obstacle, while the old server still runs.
-pub(super) fn differences(
+/// Returns what adoption changes, and the obstacles to it.
+pub(super) fn adoption(
     config: &ConfigArgs,
     secrets: Option<&Secrets>,
     account: &User,
-) -> anyhow::Result<Vec<Difference>> {
+) -> anyhow::Result<(Vec<Difference>, Vec<String>)> {
     let output = run(&["adopt", "--dry-run"], config, secrets, account)?;
     let plan = serde_json::from_slice::<Value>(&output.stdout);
     let mut plan = plan.map_err(|_| anyhow!(error_of(&output)))?;
-    let obstacles: Vec<String> = serde_json::from_value(plan["obstacles"].take())?;
-    ensure!(obstacles.is_empty(), obstacles.join("; and "));
-    Ok(serde_json::from_value(plan["differences"].take())?)
+    let differences = serde_json::from_value(plan["differences"].take())?;
+    Ok((differences, serde_json::from_value(plan["obstacles"].take())?))
 }
 
 fn error_of(output: &Output) -> String {

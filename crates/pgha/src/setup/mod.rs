@@ -53,12 +53,15 @@ pub(crate) fn main(args: SetupArgs) -> ExitCode {
     let plan = match prepare(args) {
         Ok(Some(plan)) => plan,
         Ok(None) => {
-            print("This host is already set up: nothing was changed.\n");
-            if dry_run {
-                return ExitCode::SUCCESS;
-            }
-            return match system::ensure_service() {
-                Ok(()) => ExitCode::SUCCESS,
+            let outcome = if dry_run { Ok(false) } else { system::ensure_service() };
+            return match outcome {
+                Ok(has_changed) => {
+                    print(match has_changed {
+                        true => "This host is already set up. Its service is now enabled and started.\n",
+                        false => "This host is already set up: nothing was changed.\n",
+                    });
+                    ExitCode::SUCCESS
+                }
                 Err(error) => report_failure(&error, 1),
             };
         }
@@ -157,11 +160,13 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Option<Plan>> {
     let clusters_to_stop = debian::clusters_to_stop(&debian::clusters(), &checked)?;
     let data = &checked.postgres_data;
     let adopts = data.join("PG_VERSION").exists() && !is_untouched(data);
-    // A member that is set up again may be running, and has adopted its data.
-    let differences = match adopts && !data.join("pgha.cluster").exists() && !args.replace {
-        true => check::differences(&config, secrets.as_ref(), &account)?,
-        false => Vec::new(),
-    };
+    let mut differences = Vec::new();
+    if adopts && !data.join("pgha.cluster").exists() {
+        let obstacles;
+        (differences, obstacles) = check::adoption(&config, secrets.as_ref(), &account)?;
+        // A member that is set up again may be running, and hold the ports.
+        ensure!(args.replace || obstacles.is_empty(), obstacles.join("; and "));
+    }
     let directories = directories::to_prepare(&data_dir, &checked, &account)?;
     let disables_remove_ipc = system::is_ipc_removed_at_logout(&account);
     if secrets.is_some() {

@@ -100,9 +100,10 @@ pub(super) fn start_service() -> anyhow::Result<String> {
     Ok(property("StatusText"))
 }
 
-/// Enables the service, and starts it unless it runs.
-pub(super) fn ensure_service() -> anyhow::Result<()> {
-    shell(&format!("systemctl enable --now {SERVICE}"))
+/// Enables the service, and starts it unless it runs. Returns whether either was needed.
+pub(super) fn ensure_service() -> anyhow::Result<bool> {
+    let was_ready = property("UnitFileState") == "enabled" && property("ActiveState") == "active";
+    shell(&format!("systemctl enable --now {SERVICE}")).map(|()| !was_ready)
 }
 
 /// Returns a systemd property of the service; empty without systemd.
