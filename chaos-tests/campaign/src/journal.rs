@@ -93,6 +93,8 @@ pub(crate) struct Demand {
     pub(crate) period: Period,
     /// The longest time without a commit that is allowed.
     pub(crate) bound: Duration,
+    /// That holds for clients that open new connections too.
+    pub(crate) covers_logins: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -114,11 +114,15 @@ pub enum Mutant {
     RecoveryEndReused,
     /// The members do not report their links.
     LinksUnreported,
+    /// No member tests the primary's port for clients.
+    PortUntested,
+    /// A primary does not see how long its commits wait.
+    WaitsUnobserved,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 53] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -169,6 +173,8 @@ impl Mutant {
         Self::AsyncPublishedAsSync,
         Self::RecoveryEndReused,
         Self::LinksUnreported,
+        Self::PortUntested,
+        Self::WaitsUnobserved,
         Self::DirectUnchecked,
     ];
 
@@ -217,7 +223,7 @@ impl Mutant {
             Self::KilledAtTheLapse | Self::SilenceCountedOn => {
                 Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES))
             }
-            Self::LinksUnreported => Some(Profile {
+            Self::LinksUnreported | Self::PortUntested | Self::WaitsUnobserved => Some(Profile {
                 mode: Mode::Liveness,
                 chaos_duration: 12 * SECOND,
                 synchronous: true,
@@ -283,7 +289,7 @@ impl Mutant {
             | Self::GuardUnburied => &["P5 "],
             Self::AlonePermanently => &["P1 ", "P5 "],
             Self::KilledAtTheLapse => &["P15 "],
-            Self::LinksUnreported => &["P22 "],
+            Self::LinksUnreported | Self::PortUntested | Self::WaitsUnobserved => &["P22 "],
             Self::UnknownLossIsNone => &["P16 continuity: flushed WAL"],
             Self::AsyncPublishedAsSync => &["P16 continuity: an acknowledged commit"],
             Self::RecoveryEndReused => &["P16 continuity: the WAL differs"],

@@ -7,9 +7,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use pgha_harness::{Cluster, ClusterOptions, plain, process};
 
-use crate::helpers::{
-    TIMEOUT, finish_converged, kill_primary, path_string, until_logged,
-};
+use crate::helpers::{TIMEOUT, finish_converged, kill_primary, path_string, until_logged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pg_ctl_group_write_and_a_rewind_do_no_harm() -> anyhow::Result<()> {
@@ -78,7 +76,7 @@ async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
     kill_primary(cluster, &primary).await?;
     let member = cluster.member(&primary)?;
     let options = format!(
-        "-p {} -k {}",
+        "-p {} -k {} -c logging_collector=off",
         member.addresses.postgres.port(),
         member.directory.display()
     );

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use pgha_harness::interface::BinaryRunner;
 use pgha_harness::interface::{self, ObservedOutput};
 use pgha_harness::options::Ports;
-use pgha_harness::{http, skip};
+use pgha_harness::{Cluster, http, skip};
 use serde_json::{Value, json};
 
 #[test]
@@ -63,6 +63,61 @@ fn every_alert_asks_for_metrics_that_exist_and_is_documented() -> anyhow::Result
     Ok(())
 }
 
+#[test]
+fn every_alert_links_to_the_manual_and_only_problems_are_critical() -> anyhow::Result<()> {
+    for alert in RULES.split("- alert: ").skip(1) {
+        let is_problem = alert.contains(r#"expr: pgha:findings{level="problem""#);
+        ensure!(
+            alert.contains("severity: critical") == is_problem,
+            "{alert}"
+        );
+        let (_, link) = alert.split_once("runbook: ").context(alert)?;
+        let (page, anchor) = link.trim().split_once('#').context(alert)?;
+        let page =
+            std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(page))?;
+        let heading = format!("# {}\n", anchor.replace('-', " "));
+        ensure!(page.to_lowercase().contains(&heading), "{link}");
+    }
+    Ok(())
+}
+
+/// Requires that `pgha-ctl check` is critical, and that the members' metrics fire a critical alert if they
+/// last; or neither.
+pub(crate) async fn assert_alerts_match_check(
+    cluster: &Cluster,
+    is_critical: bool,
+) -> anyhow::Result<()> {
+    let check = cluster.ctl().run(&["check"]).await?;
+    ensure!((check.code == 2) == is_critical, "{check:?}");
+    let mut series = Vec::new();
+    for member in &cluster.members {
+        let text = http::get(member.addresses.http, "/metrics").await?.body;
+        let samples = text
+            .lines()
+            .filter(|it| !it.starts_with('#'))
+            .chain(["up 1"]);
+        for (name, value) in samples.filter_map(|it| it.rsplit_once(' ')) {
+            let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
+            let name = format!(r#"{name}{{job="pgha",instance="{}",{labels}"#, member.name);
+            series.push(json!({"series": name, "values": format!("{value}+0x3")}));
+        }
+    }
+    let firing = r#"sgn(count(ALERTS{severity="critical",alertstate="firing"})) or vector(0)"#;
+    let expected = json!({"labels": "{}", "value": u8::from(is_critical)});
+    let test = json!({"expr": firing, "eval_time": "3m", "exp_samples": [expected]});
+    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus/pgha.rules.yml");
+    let test = json!({"interval": "1m", "input_series": series, "promql_expr_test": [test]});
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(
+        file.path(),
+        json!({"rule_files": [rules], "tests": [test]}).to_string(),
+    )?;
+    promtool(
+        "alerts_match_check",
+        &["test", "rules", &file.path().to_string_lossy()],
+    )
+}
+
 /// The texts of all fields with this name.
 fn texts<'a>(value: &'a Value, name: &str, found: &mut Vec<&'a str>) {
     match value {
@@ -94,6 +149,11 @@ fn every_panel_asks_for_metrics_that_exist() -> anyhow::Result<()> {
         let unknown = http::unknown_metrics(expression)?;
         ensure!(unknown.is_empty(), "there are no metrics {unknown:?}");
         ensure!(expression.contains("pg"), "no metric in `{expression}`");
+        let mut groups = expression.split(" by (").skip(1);
+        ensure!(
+            groups.all(|it| it.starts_with("cluster")),
+            "`{expression}` merges clusters"
+        );
     }
     // Rules are the one place where promtool reads expressions without a server.
     expressions.retain(|expression| !expression.starts_with("label_values("));

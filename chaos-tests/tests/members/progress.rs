@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use pgha_harness::account::Account;
+use pgha_harness::load::Load;
 use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::scratch::Scratch;
@@ -15,6 +16,7 @@ use crate::helpers::{
     TIMEOUT, kill_primary, metric_of, path_string, primary_first, set, start_load,
     stop_and_check_load, until_prints, until_value,
 };
+use crate::interface::assert_alerts_match_check;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_behind_a_firewall_is_replaced() -> anyhow::Result<()> {
@@ -22,20 +24,62 @@ async fn a_primary_behind_a_firewall_is_replaced() -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
-    let network = cluster.network.as_ref().context("no namespaces")?;
-    cluster.wait_standbys(2).await?;
     let load = start_load(cluster.read_write_except(&[])?, 30).await?;
-    let primary = cluster.primary().await?;
+    replace_primary(&cluster, &load, Cut::Incoming, "commits were blocked").await?;
+    replace_primary(&cluster, &load, Cut::LargePackets, UNREACHABLE).await?;
+    stop_and_check_load(&cluster, load, true).await?;
+    the_last_standby_stays_if_the_primary_cannot_be_told(&cluster).await?;
+    cluster.finish();
+    Ok(())
+}
 
-    network.cut(Cut::Incoming(cluster.index(&primary)?))?;
-    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
-    load.wait_for_rows(30, TIMEOUT).await?;
-    until_prints(&cluster.ctl(), &["history"], &["commits were blocked"]).await?;
-
-    network.heal()?;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "the simulator covers it; `make members-long` runs it"]
+async fn a_primary_that_takes_no_new_connections_is_replaced() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
+    let load = start_load(cluster.read_write_except(&[])?, 30).await?;
+    replace_primary(&cluster, &load, Cut::NewConnections, UNREACHABLE).await?;
     stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
+}
+
+const UNREACHABLE: &str = "new clients could not connect to its port";
+
+async fn replace_primary(
+    cluster: &Cluster,
+    load: &Load,
+    cut: fn(usize) -> Cut,
+    cause: &str,
+) -> anyhow::Result<()> {
+    let network = cluster.network.as_ref().context("no namespaces")?;
+    cluster.wait_standbys(2).await?;
+    let [primary, other, _] = primary_first(cluster).await?;
+
+    network.cut(cut(cluster.index(&primary)?))?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    until_prints(&cluster.ctl_of(&other)?, &["history"], &[cause]).await?;
+
+    network.heal()?;
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
+}
+
+async fn the_last_standby_stays_if_the_primary_cannot_be_told(
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let network = cluster.network.as_ref().context("no namespaces")?;
+    let [primary, first, last] = primary_first(cluster).await?;
+    let ctl = cluster.ctl_of(&last)?;
+    ctl.run_ok(&["stop", &first, "--yes"]).await?;
+    network.cut(Cut::ClosedPort(cluster.index(&primary)?, netns::RAFT))?;
+    until_prints(&ctl, &["status"], &["unreachable"]).await?;
+    let stop = ctl.run(&["stop", &last, "--yes"]).await?;
+    stop.assert_refused(1, &["all commits would block"])?;
+    cluster
+        .read_write(&primary)?
+        .run("CREATE TABLE later ()")
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,6 +128,12 @@ async fn blocked_commits_are_reported_everywhere_with_a_hint_that_works() -> any
     let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let metric = || metric_of(&cluster, &primary, "pgha_commits_blocked");
     ensure!(metric().await? == 0);
+    ctl.run_ok(&["pause"]).await?;
+    until_prints(&ctl, &["doctor"], &["the pause has no end"]).await?;
+    assert_alerts_match_check(&cluster, false).await?;
+    ctl.run_ok(&["resume"]).await?;
+    let checkpointer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let checkpointer: i32 = cluster.direct(&primary)?.value(checkpointer).await?;
 
     cluster.member(&standby)?.freeze(Component::Postgres)?;
 
@@ -102,7 +152,17 @@ async fn blocked_commits_are_reported_everywhere_with_a_hint_that_works() -> any
         ensure!(metric().await? == 1);
         let is_sent = || std::fs::read_to_string(&sent).is_ok_and(|it| it.contains(BLOCKED));
         wait::until_true("a notification", TIMEOUT, is_sent).await?;
-        set(&cluster, &["sync.mode=sync"]).await
+        assert_alerts_match_check(&cluster, true).await?;
+        process::signal(checkpointer, Signal::SIGSTOP);
+        set(&cluster, &["sync.mode=sync"]).await?;
+        until_prints(
+            &ctl,
+            &["status"],
+            &["only the checkpointer can release them"],
+        )
+        .await?;
+        process::signal(checkpointer, Signal::SIGCONT);
+        Ok(())
     };
     tokio::try_join!(operator, async {
         Ok(tokio::time::timeout(TIMEOUT * 2, commit).await??)
@@ -133,6 +193,7 @@ async fn block_replay(cluster: &Cluster, replica: &str) -> anyhow::Result<Sessio
 async fn no_query_on_a_standby_blocks_commits_for_long() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3)
         .initial("sync.count", 2)
+        .initial("postgres.parameters.track_activities", "off")
         .initial("postgres.parameters.max_standby_streaming_delay", -1);
     let mut cluster = Cluster::start_with(options).await?;
     cluster.wait_standbys(2).await?;

@@ -9,6 +9,7 @@
 pub mod gate;
 pub mod offer;
 pub mod reserve;
+pub mod waits;
 
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -17,7 +18,7 @@ use reserve::Reserve;
 
 /// Raise this if a running PostgreSQL must not keep the library of the previous release, as after
 /// any change to a layout or message here. A new sidecar then restarts its replica.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// A configuration file that prevents a start without the library. Backups and `pg_rewind` skip
 /// files with this prefix, so a restored copy starts as a plain server.

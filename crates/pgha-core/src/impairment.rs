@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::journal::{Cause, ReleaseCause};
+use crate::journal::ReleaseCause;
 use crate::{ClusterState, MemberName, Reason};
 
 /// How long a primary serves before it steps down, indexed by how often in a row it has already done
@@ -21,6 +21,8 @@ pub enum Impairment {
     HungDisk,
     /// New clients cannot log in.
     FailingLogins,
+    /// Other hosts cannot connect to its port for clients.
+    UnreachablePort,
     /// Its commits wait for standbys that do not advance.
     BlockedCommits,
     /// Its disk is full, and the reserve is used up.
@@ -29,9 +31,10 @@ pub enum Impairment {
 
 impl Impairment {
     /// All of them, in the order in which a primary acts on them.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::HungDisk,
         Self::FailingLogins,
+        Self::UnreachablePort,
         Self::BlockedCommits,
         Self::FullDisk,
     ];
@@ -39,7 +42,7 @@ impl Impairment {
     /// The reason that a primary reports while it steps down.
     pub const fn reason(self) -> Reason {
         match self {
-            Self::HungDisk | Self::FailingLogins => Reason::Hung,
+            Self::HungDisk | Self::FailingLogins | Self::UnreachablePort => Reason::Hung,
             Self::BlockedCommits => Reason::AwaitsStandbys,
             Self::FullDisk => Reason::Handover,
         }
@@ -51,6 +54,7 @@ impl Impairment {
         match self {
             Self::HungDisk => other("its disk is not responding"),
             Self::FailingLogins => ReleaseCause::FailingLogins,
+            Self::UnreachablePort => ReleaseCause::UnreachablePort,
             Self::BlockedCommits => ReleaseCause::BlockedCommits,
             Self::FullDisk => other("its disk is full and the reserve is used up"),
         }
@@ -60,16 +64,19 @@ impl Impairment {
     /// stays behind. The others may follow the clients to the next primary, so each member steps
     /// down once without delay, and then ever later.
     pub fn backoff(self, state: &ClusterState, member: &MemberName) -> Duration {
-        let cause = match self {
-            Self::HungDisk | Self::FullDisk => return Duration::ZERO,
-            Self::FailingLogins | Self::BlockedCommits => Cause::Released { why: self.cause() },
-        };
-        let in_a_row = state
-            .journal
-            .iter()
-            .rev()
-            .take_while(|entry| entry.cause == cause);
+        match self {
+            Self::HungDisk | Self::FullDisk => Duration::ZERO,
+            Self::FailingLogins | Self::UnreachablePort | Self::BlockedCommits => {
+                STEP_DOWN_BACKOFF[self.count(state, member).min(STEP_DOWN_BACKOFF.len() - 1)]
+            }
+        }
+    }
+
+    /// How many of the latest epochs that all ended for this were those of `member`.
+    pub(crate) fn count(self, state: &ClusterState, member: &MemberName) -> usize {
+        let (cause, entries) = (self.cause(), state.journal.iter().rev());
+        let in_a_row = entries.take_while(|entry| entry.cause.is_due_to(&cause));
         let own = in_a_row.filter(|entry| entry.previous_primary.as_ref() == Some(member));
-        STEP_DOWN_BACKOFF[own.count().min(STEP_DOWN_BACKOFF.len() - 1)]
+        own.count()
     }
 }

@@ -26,7 +26,7 @@ pub enum Cause {
     Expired {
         /// The voters that reported it.
         reporters: Vec<MemberName>,
-        /// Why the holder stopped renewing, if it reported a reason. Written from
+        /// Why the holder stopped renewing or was replaced, if that is known. Written from
         /// [`crate::Level::V0_4`] on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         why: Option<String>,
@@ -77,6 +77,8 @@ pub enum ReleaseCause {
     BlockedCommits,
     /// It stepped down because new clients could not log in.
     FailingLogins,
+    /// Other members could not connect to its port for clients.
+    UnreachablePort,
     /// A cause on which no decision depends.
     Other(String),
 }
@@ -87,6 +89,7 @@ impl ReleaseCause {
         match self {
             Self::BlockedCommits => "commits were blocked, and another member could take over",
             Self::FailingLogins => "new clients could not log in",
+            Self::UnreachablePort => "new clients could not connect to its port",
             Self::Other(text) => text,
         }
     }
@@ -94,7 +97,12 @@ impl ReleaseCause {
 
 impl From<String> for ReleaseCause {
     fn from(text: String) -> Self {
-        let mut known = [Self::BlockedCommits, Self::FailingLogins].into_iter();
+        let mut known = [
+            Self::BlockedCommits,
+            Self::FailingLogins,
+            Self::UnreachablePort,
+        ]
+        .into_iter();
         let cause = known.find(|cause| cause.as_str() == text);
         cause.unwrap_or(Self::Other(text))
     }
@@ -142,6 +150,15 @@ impl Cause {
                 why: ReleaseCause::BlockedCommits
             }
         )
+    }
+
+    /// Whether the primary gave up or lost its lease for this reason.
+    pub fn is_due_to(&self, cause: &ReleaseCause) -> bool {
+        match self {
+            Self::Released { why } => why == cause,
+            Self::Expired { why, .. } => why.as_deref() == Some(cause.as_str()),
+            _ => false,
+        }
     }
 
     /// The machine-readable code.

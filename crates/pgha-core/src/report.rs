@@ -32,7 +32,7 @@ pub use facts::{
     BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
     PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
 };
-pub use links::{CommitStall, Links, Offer, OfferKind, Port};
+pub use links::{CommitStall, Links, Offer, OfferKind, Port, PortFailure};
 pub use replication::{SlotReport, Standbys};
 pub use states::{MemberState, ReadStatus, Role, state_label};
 

@@ -17,11 +17,12 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use parking_lot::Mutex;
 use pgha_board::gate::{Server, Term};
+use pgha_board::waits::{self, CommitWaits};
 use pgha_board::{Board, SharedTerm};
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Mono};
 
-const BOARD_BYTES: usize = size_of::<Words>();
+const BOARD_BYTES: usize = waits::OFFSET + size_of::<CommitWaits>();
 /// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader
 /// wait longer.
 const READ_ATTEMPTS_MAX: u32 = 1000;
@@ -118,8 +119,8 @@ impl LeaseBoard {
     pub(crate) fn map(fd: OwnedFd) -> io::Result<Self> {
         const LENGTH: NonZeroUsize = NonZeroUsize::new(BOARD_BYTES).expect("the board has words");
         let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-        // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours. It
-        // lies in the first page of the file, which was sized before it was sealed.
+        // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours. The
+        // file was sized before it was sealed.
         let address = unsafe { mmap(None, LENGTH, protection, MapFlags::MAP_SHARED, &fd, 0) }
             .map_err(step_error("mapped"))?;
         let shared = Arc::new(Shared {
@@ -144,6 +145,15 @@ impl LeaseBoard {
     /// What PostgreSQL's backends read.
     pub fn gate(&self) -> &Board {
         &self.words().gate
+    }
+
+    /// When the oldest commit that waits for a standby began to wait.
+    #[allow(unsafe_code)]
+    pub fn oldest_commit_wait(&self) -> Option<Mono> {
+        // SAFETY: as for `words`, and the offset is within the mapping.
+        let waits: &CommitWaits =
+            unsafe { self.shared.words.byte_add(waits::OFFSET).cast().as_ref() };
+        waits.oldest().map(Mono::from_nanos)
     }
 
     /// Sets the term of the port's read-write or read-only sessions. Callers take turns.

@@ -1,4 +1,4 @@
-//! Keeps a commit waiting until a standby has it (P2).
+//! Keeps a commit waiting until a standby has it (P2), and tells the sidecar how long that takes.
 //!
 //! PostgreSQL stops waiting when it finds `QueryCancelPending` or `ProcDiePending` set, and then
 //! makes the commit visible. So this hides both flags from the last moment at which the transaction
@@ -9,7 +9,7 @@
 
 use core::ffi::{CStr, c_int, c_void};
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
-use core::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize};
+use core::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize};
 
 use crate::crash;
 use crate::postgres::{Postgres, UtilityHook};
@@ -32,6 +32,8 @@ static HIDDEN_DIE: AtomicBool = AtomicBool::new(false);
 /// PostgreSQL's handlers for SIGINT and SIGTERM.
 static HANDLERS: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+/// Where the wait of this commit is recorded.
+static WAIT: Global<Option<&AtomicU64>> = Global::new(None);
 static NEXT_UTILITY_HOOK: Global<Option<UtilityHook>> = Global::new(None);
 
 /// Whether the process may reach a wait for standbys before it next serves interrupts.
@@ -73,6 +75,10 @@ fn restore(pg: &Postgres) {
 
 fn set_committing(pg: &Postgres, is_committing: bool) {
     IS_COMMITTING.store(is_committing, SeqCst);
+    if let Some(slot) = WAIT.get() {
+        slot.store(0, Relaxed);
+        WAIT.set(None);
+    }
     if is_committing { hide(pg) } else { restore(pg) }
 }
 
@@ -211,7 +217,12 @@ pub unsafe extern "C" fn epoll_wait(
     if !must_hide(pg) {
         return wait(timeout).0;
     }
-    if !IS_COMMITTING.load(SeqCst) && pg.InterruptHoldoffCount.load(Relaxed) == 0 {
+    let holds_interrupts = pg.InterruptHoldoffCount.load(Relaxed) > 0;
+    // A commit waits for locks before it holds interrupts, and only for standbys afterwards.
+    if IS_COMMITTING.load(SeqCst) && holds_interrupts && WAIT.get().is_none() {
+        WAIT.set(active.waits.begin(sys::getpid() as usize, sys::now()));
+    }
+    if !IS_COMMITTING.load(SeqCst) && !holds_interrupts {
         IS_INTERRUPTIBLE.store(true, SeqCst);
         restore(pg);
         let (ready, _) = wait(timeout);

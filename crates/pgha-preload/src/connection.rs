@@ -166,7 +166,11 @@ fn pass(active: Active, fd: c_int, must_block: bool, transfer: impl FnOnce() -> 
 }
 
 #[inline]
-fn verdict(Active { pg, board, shared }: Active) -> Verdict {
+fn verdict(
+    Active {
+        pg, board, shared, ..
+    }: Active,
+) -> Verdict {
     let client = CLIENT.get();
     // Standbys still need the WAL of such a commit.
     if shared.has_unconfirmed_commit.load(Ordering::SeqCst)

@@ -18,7 +18,11 @@ const PROMPT_EXITS: u32 = 16;
 const GUARD_TIMEOUT: u64 = 5 * sys::SECOND;
 
 /// Called by a backend that has to exit, as all others will.
-pub(crate) fn wait_for_guard(Active { pg, board, shared }: Active) {
+pub(crate) fn wait_for_guard(
+    Active {
+        pg, board, shared, ..
+    }: Active,
+) {
     if !pg.has_slot() || !connection::has_client() {
         return;
     }

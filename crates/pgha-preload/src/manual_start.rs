@@ -15,7 +15,14 @@ pub unsafe extern "C" fn fopen(path: *const c_char, mode: *const c_char) -> *mut
         let name = || CStr::from_ptr(path).to_bytes();
         let is_hidden =
             active().is_some() && !path.is_null() && name().ends_with(MANUAL_START_FILE.as_bytes());
-        real::fopen(if is_hidden { c"/dev/null".as_ptr() } else { path }, mode)
+        real::fopen(
+            if is_hidden {
+                c"/dev/null".as_ptr()
+            } else {
+                path
+            },
+            mode,
+        )
     }
 }
 

@@ -4,6 +4,7 @@ use core::ffi::c_int;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use pgha_board::Board;
+use pgha_board::waits::{self, CommitWaits};
 
 use crate::postgres::{self, Postgres};
 use crate::sys::{self, Global};
@@ -31,35 +32,45 @@ pub(crate) struct Scan {
 pub(crate) struct Active {
     pub(crate) pg: &'static Postgres,
     pub(crate) board: &'static Board,
+    pub(crate) waits: &'static CommitWaits,
     pub(crate) shared: &'static Shared,
 }
 
 /// It does not change after `map`, so any thread may read it.
 static ACTIVE: Global<Option<Active>> = Global::new(None);
 
-/// Activates the library. PostgreSQL can only read the board.
+/// Activates the library. Of the board's file, PostgreSQL can write only the waits.
 pub(crate) fn map(board: c_int) -> Option<()> {
     const READ: c_int = 1;
     const READ_AND_WRITE: c_int = 3;
     const SHARED: c_int = 1;
     const SHARED_AND_ANONYMOUS: c_int = 0x21;
-    // SAFETY: the mappings are new and never removed, and any bytes are valid for both types.
+    // SAFETY: the mappings are new and never removed, and any bytes are valid for these types.
     let active = unsafe {
-        let map = |len, protection, flags, fd| {
-            Some(sys::mmap(0, len, protection, flags, fd, 0)).filter(|at| at.addr() != usize::MAX)
+        let map = |len, protection, flags, (fd, offset): (c_int, usize)| {
+            let at = sys::mmap(0, len, protection, flags, fd, offset as i64);
+            Some(at).filter(|at| at.addr() != usize::MAX)
         };
         Active {
             pg: postgres::get()?,
-            board: &*map(size_of::<Board>(), READ, SHARED, board)?.cast(),
+            board: &*map(size_of::<Board>(), READ, SHARED, (board, 0))?.cast(),
+            waits: &*map(
+                size_of::<CommitWaits>(),
+                READ_AND_WRITE,
+                SHARED,
+                (board, waits::OFFSET),
+            )?
+            .cast(),
             shared: &*map(
                 size_of::<Shared>(),
                 READ_AND_WRITE,
                 SHARED_AND_ANONYMOUS,
-                -1,
+                (-1, 0),
             )?
             .cast(),
         }
     };
+    active.waits.clear();
     ACTIVE.set(Some(active));
     Some(())
 }

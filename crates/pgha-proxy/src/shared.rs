@@ -66,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) logins: LoginQueue,
     /// When each server last answered a login, by its name in messages.
     pub(crate) answered_at: Mutex<HashMap<String, tokio::time::Instant>>,
+    /// When a test of the port last reached PostgreSQL.
+    pub(crate) handover_tested_at: Mutex<Option<tokio::time::Instant>>,
     /// Wakes connection attempts. The supervisor increments it after every change of gate, routes or
     /// admission, and is their only listener, so the lease thread never wakes thousands of tasks
     /// itself.
@@ -96,6 +98,7 @@ impl Shared {
             held: HeldConnections::default(),
             logins: LoginQueue::new(&limits),
             answered_at: Mutex::default(),
+            handover_tested_at: Mutex::default(),
             queue_warnings: LogThrottle::default(),
             limits,
             stats,

@@ -30,6 +30,7 @@ struct Expected {
     commits: bool,
     /// They have a standby too, so the member must not become indispensable.
     survives_loss: bool,
+    is_async: bool,
 }
 
 impl Expected {
@@ -47,6 +48,7 @@ impl Expected {
         Ok(Self {
             commits: has_standby || mode != "strict",
             survives_loss: has_standby && mode != "async",
+            is_async: mode == "async",
         })
     }
 
@@ -64,7 +66,8 @@ impl Expected {
     }
 }
 
-/// Records that commits must not pause for longer than `bound` during `work`.
+/// Records that commits must not pause for longer than `bound` during `work`. A bound that includes
+/// [`HANG`] also leaves time for a login that is in vain, so it applies to new connections.
 async fn demand<T>(
     world: &World<'_>,
     is_possible: bool,
@@ -74,7 +77,11 @@ async fn demand<T>(
     let (journal, from) = (world.journal, world.journal.clock.now());
     let result = work.await;
     let period = Period::new(from, journal.clock.now());
-    let demand = is_possible.then_some(Demand { period, bound });
+    let demand = is_possible.then_some(Demand {
+        period,
+        bound,
+        covers_logins: bound > BOUND,
+    });
     journal.demands.borrow_mut().extend(demand);
     result
 }
@@ -97,6 +104,40 @@ pub(super) async fn cut(mut actor: Actor<'_>) -> Result<()> {
         Cut::Between(one, other),
     ]);
     outlast_cut(world, host, cut).await
+}
+
+/// Faults that let the lease's renewals through.
+pub(super) async fn gray_link(mut actor: Actor<'_>) -> Result<()> {
+    let (world, host) = (actor.world, actor.data_host(PRIMARY));
+    let mut expected = Expected::without(world, host).await?;
+    let cut = actor.choose(&[
+        Cut::LargePackets(host.index),
+        Cut::NewConnections(host.index),
+    ]);
+    // Without large packets, asynchronous replicas can fall too far behind.
+    expected.commits &= !expected.is_async || cut == Cut::NewConnections(host.index);
+    let outlast = expected.outlast(world, host, BOUND + HANG);
+    cut_for(world, slice::from_ref(host), cut, outlast).await?
+}
+
+/// Commits may wait behind a large write, and `doctor` has to say so.
+pub(super) async fn slow_link(mut actor: Actor<'_>) -> Result<()> {
+    let (world, host) = (actor.world, actor.data_host(1.0));
+    world.operator().wait_healthy().await?;
+    let large_write = async {
+        let sql = "SET synchronous_commit = local; \
+                   SELECT pg_logical_emit_message(false, 'large', repeat('x', 8000000))";
+        host.postgres.run(sql).await?;
+        world.hold(BOUND + HANG).await;
+        Ok(())
+    };
+    cut_for(
+        world,
+        slice::from_ref(host),
+        Cut::Bandwidth(host.index, 250),
+        large_write,
+    )
+    .await?
 }
 
 pub(super) async fn packet_loss(mut actor: Actor<'_>) -> Result<()> {

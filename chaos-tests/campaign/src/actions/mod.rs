@@ -106,6 +106,8 @@ pub(crate) const ALL: &[Action] = catalog! {
 pub(crate) const LASTING: &[Action] = catalog! {
     5 "lasting-cut" => lasting::cut;
     2 "lasting-packet-loss" => lasting::packet_loss;
+    4 "lasting-gray-link" => lasting::gray_link;
+    1 "lasting-slow-link" => lasting::slow_link;
     1 "lasting-hang" => lasting::hang;
     2 "lasting-query" => lasting::query;
 };

@@ -52,7 +52,9 @@ impl Clients {
             };
             routes.push((Route::Port(host.name.clone()), port));
             routes.push((Route::Direct(host.name.clone()), host.postgres.clone()));
-            ports.push(cluster.read_write(&host.name)?);
+            let port = cluster.read_write(&host.name)?;
+            routes.push((Route::NewConnection, port.clone()));
+            ports.push(port);
         }
         if features.has(Feature::Pooler) {
             for mut pooler in ports[..2].iter().cloned() {

@@ -31,6 +31,8 @@ pub(crate) enum Route {
     Port(String),
     /// A member's PostgreSQL, on its own port. These commits wait for no standby.
     Direct(String),
+    /// A member's read-write port, from the clients' host, with a new connection for each row.
+    NewConnection,
     Pooler,
     KeptSession,
 }
@@ -88,6 +90,7 @@ impl Writer {
                 row.error = code.or_else(|| Some(error.to_string()));
             }
             self.ledger.lock().push(row);
+            session.take_if(|_| self.route == Route::NewConnection);
             sleep(if session.is_some() {
                 WRITE_INTERVAL
             } else {

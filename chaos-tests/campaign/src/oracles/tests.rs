@@ -135,12 +135,34 @@ fn period(from: u64, until: u64) -> Period {
 fn commits_must_resume_while_a_fault_lasts() {
     for (bound, expected) in [(21, &[][..]), (19, &["lasting faults"])] {
         let (period, bound) = (period(99, 125), Duration::from_secs(bound));
-        let demand = Demand { period, bound };
+        let demand = Demand {
+            period,
+            bound,
+            covers_logins: false,
+        };
         assert_eq!(
             failing(|it| it.journal.demands.borrow_mut().push(demand)),
             expected
         );
     }
+}
+
+#[test]
+fn existing_sessions_do_not_hide_that_new_connections_fail() {
+    let (period, bound) = (period(90, 125), Duration::from_secs(30));
+    let failed = failing(|it| {
+        let demand = Demand {
+            period,
+            bound,
+            covers_logins: true,
+        };
+        it.journal.demands.borrow_mut().push(demand);
+        it.journal
+            .writable_claims
+            .borrow_mut()
+            .push(self::period(103, 104));
+    });
+    assert_eq!(failed, ["lasting faults", "doctor"]);
 }
 
 #[test]

@@ -239,6 +239,12 @@ pub enum Cut {
     LossyLink(usize, u8),
     /// This percentage (1 to 99) of the frames from and to the host, at random.
     Loss(usize, u8),
+    /// Large frames from and to the host, as with an MTU that the network does not carry.
+    LargePackets(usize),
+    /// The first frame of each connection to the host, as with a full conntrack table.
+    NewConnections(usize),
+    /// What the host sends beyond this many kilobytes per second.
+    Bandwidth(usize, u32),
     /// That percentage of all frames, at random.
     Lossy(u8),
     /// All frames, those of clients too.
@@ -293,6 +299,16 @@ impl Cut {
             Self::LossyLink(host, percent) => of_host(host)
                 .map(|rule| format!("{rule} numgen random mod 100 < {percent}"))
                 .to_vec(),
+            Self::LargePackets(host) => Direction::both(host)
+                .map(|direction| format!("{} meta length > 1400", direction.matcher()))
+                .to_vec(),
+            Self::NewConnections(host) => vec![format!(
+                "oifname p{host} ip protocol tcp tcp flags & ( syn | ack ) == syn"
+            )],
+            // A router's queue would delay the small frames, and not lose them.
+            Self::Bandwidth(host, rate) => vec![format!(
+                "iifname p{host} meta length > 1400 limit rate over {rate} kbytes/second"
+            )],
             Self::Everything => vec![String::new()],
             Self::Lossy(percent) => vec![format!("numgen random mod 100 < {percent}")],
             Self::Isolated(host) => of_host(host).to_vec(),

@@ -64,8 +64,11 @@ impl Checkers {
         let core = cores
             .filter(|core| is_redundant || self.can_serve(world, core))
             .min_by_key(|core| faulty_members(world, core));
+        // A backlog cannot be told from load, so it is only reported.
+        let mut sidecars = world.nodes.iter().filter_map(|it| it.sidecar.as_ref());
+        let is_reported = !world.links.slow.is_empty() && sidecars.any(|it| it.shows_blocked);
         let progress = &mut self.progress;
-        if let Some(core) = core.filter(|_| !has_committed) {
+        if let Some(core) = core.filter(|_| !has_committed && !is_reported) {
             let (waited, excused) = &mut progress.waited;
             *waited += elapsed;
             if core.iter().any(|node| is_recovering(world, *node)) || is_stop_pending(world) {

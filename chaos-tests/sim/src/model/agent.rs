@@ -133,6 +133,7 @@ impl World {
         }
         self.publish_changes(node);
         self.test_links(node, &decision.tests_links);
+        self.test_ports(node, decision.tests_port);
         self.execute(node, decision.actions);
         self.report_changes(node);
     }

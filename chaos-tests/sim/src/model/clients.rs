@@ -37,7 +37,8 @@ impl World {
             return;
         }
         let n = &self.nodes[node];
-        if !n.is_writable() {
+        // Each client opens a new connection.
+        if !n.is_writable() || !self.links.serves_clients(node) {
             return;
         }
         let Some(sidecar) = &n.sidecar else { return };
@@ -65,7 +66,7 @@ impl World {
         self.queue.push(self.now + delay, event);
     }
 
-    fn write(&mut self, node: usize, kind: RecordKind) {
+    pub(crate) fn write(&mut self, node: usize, kind: RecordKind) {
         let origin = self.fresh_id();
         // Few sizes, so that forks often have equal record boundaries.
         let bytes = 64 * self.rng.random_range(1..=2);
@@ -112,7 +113,9 @@ impl World {
         }
         if end.is_none_or(|end| !self.is_commit_released(node, end)) {
             if let Some(postgres) = &mut self.nodes[node].postgres {
-                postgres.waiting_commits.extend(end);
+                if let Some(end) = end {
+                    postgres.waiting_commits.entry(end).or_insert(self.now);
+                }
                 let again = self.random_delay(30, 200);
                 self.queue
                     .push(self.now + again, Event::Acknowledge(session));

@@ -129,6 +129,16 @@ impl World {
                 }
                 self.mark_dirty(node);
             }
+            NodeEvent::PortTested(nonce, epoch, name, result) if nonce == me => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    let tests = &mut sidecar.local.host.port_tests;
+                    let before = tests.clone();
+                    tests.record(epoch, name, result);
+                    if *tests != before {
+                        self.mark_dirty(node);
+                    }
+                }
+            }
             NodeEvent::Removed(nonce) if nonce == me => self.try_leave_cluster(node),
             NodeEvent::PollShutdown(nonce, tries) if nonce == me => self.poll_shutdown(node, tries),
             // The event belongs to an earlier process of this node, or was superseded.

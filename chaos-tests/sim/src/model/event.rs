@@ -146,6 +146,8 @@ pub enum NodeEvent {
     Refused(Nonce, usize),
     /// The test connection to this port, begun at this time, has failed.
     LinkTestFailed(Nonce, (MemberName, pgha_core::report::Port), Mono),
+    /// A test of a member's port for clients has ended.
+    PortTested(Nonce, Epoch, MemberName, Result<(), String>),
     /// This postmaster, and perhaps the checkpointer, has reloaded the synchronous standby set.
     Synchronized(Nonce, u64, SyncSet<MemberName>, bool),
     /// The walsender of this standby reloads the synchronous standby set.

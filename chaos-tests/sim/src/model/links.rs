@@ -1,13 +1,15 @@
-//! TCP connections between hosts: firewalls by direction and port, and packet loss.
+//! TCP connections between hosts: firewalls by direction and port, packet loss, packet size and
+//! bandwidth.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::MemberName;
-use pgha_core::decide::{LINK_TEST_TIMEOUT, link_test_interval};
+use pgha_core::decide::{LINK_TEST_TIMEOUT, PORT_TEST_INTERVAL, link_test_interval};
 pub use pgha_core::report::Port;
 
 use crate::model::World;
 use crate::model::event::NodeEvent;
+use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
 
 /// Linux's shortest retransmission timeout, which doubles with each loss.
@@ -34,14 +36,72 @@ pub struct Links {
     pub closed: BTreeSet<(usize, usize, Port)>,
     /// The percentage of packets that each host loses.
     pub loss: BTreeMap<usize, u32>,
+    /// The hosts whose links drop large packets: reports, WAL and queries.
+    pub small_packets: BTreeSet<usize>,
+    /// The hosts that keep their connections, and accept no new ones.
+    pub no_new_connections: BTreeSet<usize>,
+    /// The hosts whose links carry only a few WAL records per second.
+    pub slow: BTreeSet<usize>,
     /// Until when each connection waits for a retransmission.
     stalls: BTreeMap<Connection, Nanos>,
+}
+
+impl Links {
+    /// Whether large packets pass between these hosts.
+    pub fn carries_data(&self, one: usize, other: usize) -> bool {
+        !self.small_packets.contains(&one) && !self.small_packets.contains(&other)
+    }
+
+    /// Whether a new client can work with this host.
+    pub fn serves_clients(&self, node: usize) -> bool {
+        self.carries_data(node, node) && !self.no_new_connections.contains(&node)
+    }
 }
 
 impl World {
     /// Whether `client` can use this port of `server`.
     pub fn connects(&self, client: usize, server: usize, port: Port) -> bool {
-        self.is_linked(client, server) && !self.links.closed.contains(&(client, server, port))
+        self.is_linked(client, server)
+            && !self.links.closed.contains(&(client, server, port))
+            && (port == Port::Raft || self.links.carries_data(client, server))
+    }
+
+    /// Tests the ports for clients that are due.
+    pub(crate) fn test_ports(&mut self, node: usize, is_wanted: bool) {
+        let is_wanted = is_wanted && !self.is_mutant(Mutant::PortUntested);
+        let n = &mut self.nodes[node];
+        let (now, state) = (n.now(self.now), &n.disk.state);
+        let Some(sidecar) = &mut n.sidecar else {
+            return;
+        };
+        let (nonce, epoch, tests) = (
+            sidecar.me.nonce,
+            state.epoch,
+            &mut sidecar.local.host.port_tests,
+        );
+        for name in tests.begin(is_wanted, (state, &n.name), now) {
+            let Some(other) = self.index_of(&name) else {
+                continue;
+            };
+            let works = self.nodes[other].sidecar_runs()
+                && self.is_linked(node, other)
+                && self.links.carries_data(node, other)
+                && self.links.serves_clients(other)
+                // The timeout allows for one retransmission.
+                && !(0..2).all(|_| self.loses_packet(node, other));
+            let (delay, result) = match works {
+                true => (MS, Ok(())),
+                false => (
+                    PORT_TEST_INTERVAL.as_nanos() as Nanos,
+                    Err("timed out".to_owned()),
+                ),
+            };
+            self.schedule_sidecar(
+                node,
+                delay,
+                NodeEvent::PortTested(nonce, epoch, name, result),
+            );
+        }
     }
 
     /// Makes the test connections that a decision asks for.
@@ -67,7 +127,10 @@ impl World {
             ] {
                 // The SYN and its answer.
                 let is_lost = (0..2).any(|_| self.loses_packet(node, other));
-                if !is_up || !listens || is_lost || !self.connects(node, other, port) {
+                let is_open = self.is_linked(node, other)
+                    && !self.links.closed.contains(&(node, other, port))
+                    && !self.links.no_new_connections.contains(&other);
+                if !is_up || !listens || is_lost || !is_open {
                     let failed = NodeEvent::LinkTestFailed(nonce, (name.clone(), port), now);
                     self.schedule_sidecar(node, LINK_TEST_TIMEOUT.as_nanos() as Nanos, failed);
                 }

@@ -33,6 +33,7 @@ impl World {
     pub fn send(&mut self, from: usize, to: usize, message: &Message) {
         let connection = message.connection(from, to);
         if self.cut[from][to]
+            || (connection.2 == Traffic::Reports && !self.links.carries_data(from, to))
             || self
                 .links
                 .closed

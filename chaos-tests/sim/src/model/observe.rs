@@ -193,16 +193,16 @@ impl World {
         }
     }
 
-    /// Forgets the commits that the standbys have released, and identifies the oldest other one.
-    fn oldest_waiting_commit(&mut self, node: usize) -> Option<i64> {
+    /// Forgets the commits that the standbys have released, and returns since when the oldest other one waits.
+    fn oldest_waiting_commit(&mut self, node: usize) -> Option<Mono> {
         loop {
-            let end = *self.nodes[node]
+            let (&end, &since) = self.nodes[node]
                 .postgres
                 .as_ref()?
                 .waiting_commits
-                .first()?;
+                .first_key_value()?;
             if !self.is_commit_released(node, end) {
-                return end.0.try_into().ok();
+                return Some(self.nodes[node].now(since));
             }
             self.nodes[node]
                 .postgres
@@ -220,6 +220,7 @@ impl World {
         let attaching = self.attaching_standbys(node);
         let is_at_abandoned_record = self.is_at_abandoned_record(node);
         let waiting_commit = self.oldest_waiting_commit(node);
+        let waiting_commit = waiting_commit.filter(|_| !self.is_mutant(Mutant::WaitsUnobserved));
         self.refresh_lease_view(node);
         self.tick_health(node);
         let n = &mut self.nodes[node];
@@ -374,6 +375,8 @@ impl World {
             fresh: &fresh,
         };
         let report = report(&input, &sidecar.why);
+        let shows_blocked = pgha_core::decide::commits_finding(&input).is_some()
+            || sidecar.why.reason == Some(pgha_core::Reason::AwaitsStandbys);
         let reading = report.as_ref().and_then(|report| report.reading);
         let arrives = replay_progress(&input);
         self.update_read_admission(node, reading, arrives);
@@ -382,6 +385,7 @@ impl World {
         let (Some(mut report), Some(sidecar)) = (report, &mut n.sidecar) else {
             return;
         };
+        sidecar.shows_blocked = shows_blocked;
         report.applied_index = n.disk.applied as u64;
         if hides_links {
             report.links = Default::default();

@@ -1,7 +1,7 @@
 //! The model PostgreSQL: a process tree over a data directory. On a stalled disk it answers
 //! queries, and all that has to reach the disk waits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pgha_core::decide::{JobKind, StopMode, Tree};
 use pgha_core::{Epoch, Lsn};
@@ -50,7 +50,7 @@ impl World {
             recovering: false,
             writable,
             recovery_end: None,
-            waiting_commits: BTreeSet::new(),
+            waiting_commits: BTreeMap::new(),
             stopping: None,
             hung: false,
             hangs_in_shutdown: false,

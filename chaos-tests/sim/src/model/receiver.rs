@@ -125,7 +125,10 @@ impl World {
         if self.nodes[from].health.sends_no_wal {
             return;
         }
-        let max_records = self.rng.random_range(1..60);
+        let max_records = match self.links.slow.contains(&node) || self.links.slow.contains(&from) {
+            true => usize::from(self.chance(15)),
+            false => self.rng.random_range(1..60),
+        };
         self.copy_wal(node, from, max_records);
         let data = self.nodes[node].disk.data.as_ref();
         if replays && data.is_some_and(|data| data.end() >= data.consistent_at) {
@@ -138,7 +141,9 @@ impl World {
         let connection = (node, receiver.from, Traffic::Wal);
         let end = |node: usize| self.nodes[node].disk.data.as_ref().map(DataDirectory::end);
         let has_news = end(node) != end(receiver.from);
+        let is_refused = self.links.no_new_connections.contains(&receiver.from);
         let waits = !self.connects(node, receiver.from, Port::Postgres)
+            || (is_refused && receiver.attached.is_none())
             || (has_news && self.transmit(connection) > 0);
         if waits && self.now > receiver.heard_at + CONNECTION_TIMEOUT {
             self.detach(node);

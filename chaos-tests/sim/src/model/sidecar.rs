@@ -108,6 +108,8 @@ pub struct Sidecar {
     pub published: Option<Epoch>,
     /// When it last made test connections.
     pub links_tested_at: Mono,
+    /// Whether it reports that commits, or its opening, wait for standbys.
+    pub shows_blocked: bool,
     /// When it last saw its Raft store work.
     pub store_worked_at: Nanos,
 }

@@ -74,6 +74,7 @@ impl World {
             draining: false,
             published: None,
             links_tested_at: Mono::ZERO,
+            shows_blocked: false,
             store_worked_at: self.now,
             renews_at: 0,
             session_epoch: pgha_core::Epoch::NONE,

@@ -1,6 +1,6 @@
 //! The processes that outlive a sidecar: PostgreSQL and its guard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pgha_core::continuity::RecoveryEnd;
 use pgha_core::decide::StopMode;
@@ -31,7 +31,7 @@ pub struct Postgres {
     /// Where it left recovery, unless it was promoted manually.
     pub recovery_end: Option<RecoveryEnd>,
     /// Where the commits end that have had to wait for a standby.
-    pub waiting_commits: BTreeSet<Lsn>,
+    pub waiting_commits: BTreeMap<Lsn, Nanos>,
     /// The requested stop mode, if any.
     pub stopping: Option<StopMode>,
     /// It answers no query, and exits only when killed.

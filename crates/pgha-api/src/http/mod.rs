@@ -34,7 +34,8 @@ use pgha_proto::json::status::Check;
 use crate::Features;
 use cluster::{cluster, sync_method};
 use history::history;
-use metrics::{PostgresStatistics, statistics};
+use metrics::cached::Cached;
+use metrics::{PostgresStatistics, Prober, statistics};
 use node::node;
 use settings::settings;
 
@@ -46,6 +47,7 @@ pub use token::Tokens;
 struct HttpState {
     context: Arc<Context>,
     monitor: Arc<HealthMonitor>,
+    prober: Arc<Cached<Prober>>,
     /// PostgreSQL's own statistics. `None` on a witness.
     statistics: Option<Arc<PostgresStatistics>>,
 }
@@ -58,6 +60,7 @@ impl HttpState {
         Self {
             context: Arc::clone(context),
             monitor: Arc::clone(&features.health),
+            prober: Arc::new(Prober::cached(&features.health)),
             statistics: statistics.map(Arc::new),
         }
     }

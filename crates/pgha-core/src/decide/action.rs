@@ -160,6 +160,8 @@ pub struct Decision {
     pub blocked: Vec<u64>,
     /// The data members to whose ports test connections are due, every [`super::LINK_TEST_INTERVAL`].
     pub tests_links: Vec<MemberName>,
+    /// Whether to test the primary's port for clients, with [`super::PortTests`].
+    pub tests_port: bool,
     /// The next value of [`crate::decide::Leading::outranked_since`].
     pub outranked_since: Option<Mono>,
 }
@@ -175,6 +177,7 @@ impl Decision {
             drains_idle: false,
             blocked: Vec::new(),
             tests_links: Vec::new(),
+            tests_port: false,
             outranked_since: None,
         }
     }

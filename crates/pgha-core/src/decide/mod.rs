@@ -24,9 +24,9 @@ pub use leader::synchronous::unsettled_replication;
 pub use local::{
     AbandonedRecord, Data, DataCluster, DeclaredSlots, Epochs, Failures, Faults, Host, Job,
     JobDone, JobFailure, JobKind, LastRun, Leading, LeaseView, Local, LocalGrant, ObservedSource,
-    Planned, Preparation, Probe, Receivers, Releasable, Requests, Run, Sender, ShadowData,
-    SlotComparison, SlotCopies, SlotError, StepDown, StopMode, Stream, Synchronized, Tree,
-    Unreplayed, Upstream, UserSlot, Wal,
+    PORT_TEST_INTERVAL, Planned, PortTests, Preparation, Probe, Receivers, Releasable, Requests,
+    Run, Sender, ShadowData, SlotComparison, SlotCopies, SlotError, StepDown, StopMode, Stream,
+    Synchronized, Tree, Unreplayed, Upstream, UserSlot, Wal,
 };
 pub use member::commits::commits_finding;
 pub use member::declared_slots::slot_finding;

@@ -38,6 +38,9 @@ pub struct GrantReport {
     pub epoch: Epoch,
     /// The voter has received no renewal within the failover timeout.
     pub silent: bool,
+    /// It would be `silent` without `failover_delay_ms`.
+    #[serde(default, skip_serializing_if = "crate::member::is_false")]
+    pub is_overdue: bool,
     /// The holder proved that no process of its epoch is left.
     pub released: Option<ReleaseNote>,
     /// The highest flush position that the holder reported.

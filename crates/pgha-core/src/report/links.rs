@@ -31,6 +31,23 @@ pub struct Links {
     pub offer: Option<Offer>,
     /// The best offer of the members that it hears, because the primary may not hear them.
     pub relayed: Option<Offer>,
+    /// Set while its tests of the primary's port for clients fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port_failure: Option<PortFailure>,
+}
+
+/// A voter cannot connect to the primary as a client would.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PortFailure {
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The last error.
+    pub error: String,
+    /// It has lasted long enough for a failover.
+    pub has_lasted: bool,
+    /// The other members to which it can connect.
+    pub working: BTreeSet<MemberName>,
 }
 
 impl Links {

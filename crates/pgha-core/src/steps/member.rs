@@ -25,7 +25,33 @@ impl View<'_> {
         if self.primary() == Some(name) {
             return Err(is_primary(name, kind));
         }
-        Ok(())
+        match kind {
+            Maintenance::Restart => Ok(()),
+            Maintenance::Reinit => self.check_spared(|it| it == name),
+        }
+    }
+
+    /// Refuses to take away standbys that commits need, if the primary would not learn of it (P22).
+    pub fn check_spared(&self, leaves: impl Fn(&MemberName) -> bool) -> Result<(), Obstacle> {
+        let (set, Some(record)) = (self.state.sync_set(), self.state.primary()) else {
+            return Ok(());
+        };
+        let (primary, mut reports) = (&record.node, self.reports.iter());
+        let is_cut_off = reports.clone().all(|it| it.links.silent.contains(primary))
+            && reports.any(|it| it.grant.epoch == record.epoch && !it.grant.silent);
+        let streams = |name: &&MemberName| self.report(name).is_some_and(|it| self.is_serving(it));
+        let standbys = set.names().iter().filter(streams);
+        let staying = standbys.clone().filter(|it| !leaves(it)).count();
+        if !is_cut_off || staying >= set.count().min(standbys.count()) {
+            return Ok(());
+        }
+        let address = self.state.members.get(primary).map(|it| &it.addresses.raft);
+        let text = format!(
+            "all commits would block, because no member can tell the primary {primary} to stop \
+             waiting for this standby: make {} reachable, or run `pgha-ctl failover --to MEMBER`",
+            address.map_or("it", String::as_str)
+        );
+        Err(Obstacle::new(RefusalCode::Unreachable, text))
     }
 }
 

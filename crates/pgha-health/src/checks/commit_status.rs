@@ -40,21 +40,26 @@ pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<
         };
         databases.retain(|name| due.contains(name) || suspects.contains(name));
         suspects.clear();
-        let mut listed = Vec::new();
+        let (mut listed, mut unchecked) = (Vec::new(), Vec::new());
         for name in databases {
             // Between scans, only as many suspects are checked again as the warning names.
-            let is_outdated = match due.contains(&name) || listed.len() < NAMED_MAX {
+            let is_outdated = match due.contains(&name)
+                || listed.len() + unchecked.len() < NAMED_MAX
+            {
                 true => {
                     sql::durability::has_outdated_commit_status(session, &name, STATEMENT_TIMEOUT)
                         .await
                 }
-                false => Ok(true),
+                false => {
+                    suspects.push(name);
+                    continue;
+                }
             };
-            listed.push(match is_outdated {
+            match is_outdated {
                 Ok(false) => continue,
-                Ok(true) => name.clone(),
-                Err(error) => format!("possibly {name} ({error})"),
-            });
+                Ok(true) => listed.push(name.clone()),
+                Err(error) => unchecked.push(format!("{name} ({error})")),
+            }
             suspects.push(name);
         }
         if is_scan {
@@ -67,7 +72,14 @@ pub(super) async fn watch(monitor: &HealthMonitor, session: &Session) -> Result<
              the commit; affected databases",
             "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each database",
         );
-        monitor.node.findings.warn(NAME, warning);
+        let unknown = || {
+            warning_about(
+                unchecked.into_iter(),
+                "could not check whether pgha_commits.status() is installed and current; databases",
+                "check that a superuser can connect to each database",
+            )
+        };
+        monitor.node.findings.warn(NAME, warning.or_else(unknown));
     }
 }
 

@@ -18,12 +18,15 @@ use super::{CheckStatus, Findings};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each member, the members that it reports as reachable.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Links(BTreeMap<String, BTreeSet<String>>);
 
 impl Links {
     /// Queries every member, or only those that answered `before`.
-    pub(super) async fn probe(joined: &Joined, before: Option<&Self>) -> Self {
+    pub(super) async fn probe(joined: Option<&Joined>, before: Option<&Self>) -> Self {
+        let Some(joined) = joined else {
+            return Self::default();
+        };
         let state = joined.raft.state().borrow().state.clone();
         let (me, reports) = (joined.peers.me(), joined.latest_reports());
         let known = state.members.iter();

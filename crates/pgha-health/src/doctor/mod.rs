@@ -5,6 +5,8 @@ mod hiccups;
 mod invariants;
 mod links;
 mod outliers;
+mod primary;
+mod probes;
 mod reports;
 mod sites;
 mod takeover;
@@ -24,7 +26,7 @@ use pgha_proto::v1;
 
 use crate::HealthMonitor;
 use links::Links;
-use outliers::PacketLoss;
+pub use probes::Probes;
 use takeover::Takeover;
 
 /// A problem has to persist for this long. While Raft leadership moves, no member has a quorum for
@@ -35,12 +37,10 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
 /// unresponsive.
 pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
-    let (takeover, links, loss) = tokio::join!(
-        Takeover::probe(monitor),
-        probe_links(monitor, None),
-        PacketLoss::probe(monitor.node.joined())
-    );
-    let reply = run_checks(monitor, &takeover, (&links, &links), &loss);
+    let mut probes = Probes::default();
+    probes.refresh(monitor).await;
+    probes.links[0] = probes.links[1].clone();
+    let reply = run_checks(monitor, &probes);
     if reply
         .findings
         .iter()
@@ -50,8 +50,8 @@ pub async fn doctor(monitor: &Arc<HealthMonitor>) -> v1::DoctorReply {
     }
     tokio::time::sleep(RECHECK_DELAY).await;
     // The takeover checks are not repeated: they are slow, and still valid after a second.
-    let again = probe_links(monitor, Some(&links)).await;
-    run_checks(monitor, &takeover, (&links, &again), &loss)
+    probes.links[1] = Links::probe(monitor.node.joined(), Some(&probes.links[0])).await;
+    run_checks(monitor, &probes)
 }
 
 /// Adds findings from the members' reports. If slow disks prevent a quorum, replaces the misleading
@@ -62,13 +62,6 @@ fn check_reports(joined: &Joined, findings: &mut Findings) {
         let found = findings.0.iter_mut();
         let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.hint(None));
         misleading.for_each(|found| found.way_out.clone_from(&hint));
-    }
-}
-
-async fn probe_links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
-    match monitor.node.joined() {
-        Some(joined) => Links::probe(joined, before).await,
-        None => Links::default(),
     }
 }
 
@@ -89,12 +82,8 @@ pub async fn takeover_obstacles(monitor: &Arc<HealthMonitor>) -> BTreeMap<String
     findings.problems()
 }
 
-fn run_checks(
-    monitor: &HealthMonitor,
-    takeover: &Takeover,
-    (before, links): (&Links, &Links),
-    loss: &PacketLoss,
-) -> v1::DoctorReply {
+fn run_checks(monitor: &HealthMonitor, probes: &Probes) -> v1::DoctorReply {
+    let ((takeover, loss), [before, links]) = (&*probes.trials, &probes.links);
     let mut findings = Findings::default();
     match monitor.node.joined() {
         None => {

@@ -36,23 +36,29 @@ impl PacketLoss {
             .iter()
             .filter(|it| it.0 != joined.peers.me());
         let tests = others.map(|(name, member)| async move {
+            let was_up = joined.latest_reports().report(name).is_some();
             let test = failed_connections(&member.addresses.raft, CONNECTIONS, CONNECT_TIMEOUT);
             let lost = tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, test)
                 .await
                 .ok()??;
-            // Other checks report a member that is down.
-            (lost < CONNECTIONS).then(|| (name.0.clone(), lost))
+            // Other checks report a member that is down, or has only just started.
+            let is_up = was_up && joined.latest_reports().report(name).is_some();
+            (lost < CONNECTIONS || is_up).then(|| (name.0.clone(), lost))
         });
         Self(join_all(tests).await.into_iter().flatten().collect())
     }
 
-    fn check(&self, me: &str, findings: &mut Findings) {
+    pub(super) fn check(&self, me: &str, findings: &mut Findings) {
         let lossy = Vec::from_iter(self.0.iter().filter(|(_, lost)| *lost >= LOST_MIN));
         let is_mine = lossy.len() > 1 && lossy.len() == self.0.len();
         for (other, lost) in lossy {
             let name = if is_mine { me } else { other };
+            let fault = match *lost == CONNECTIONS {
+                true => "blocks new connections",
+                false => "loses packets",
+            };
             let text = format!(
-                "the link of {name} loses packets: {lost} of {CONNECTIONS} test connections from {me} to {other} failed"
+                "the link of {name} {fault}: {lost} of {CONNECTIONS} test connections from {me} to {other} failed"
             );
             let hint =
                 format!("check the network of {name}, and keep the primary on another member");

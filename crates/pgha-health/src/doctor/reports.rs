@@ -14,7 +14,7 @@ use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::{CheckStatus, Findings, hiccups, invariants, level};
+use super::{CheckStatus, Findings, hiccups, invariants, level, primary};
 
 /// Long enough for operators to see the warning.
 const LOSS_WARNING_WINDOW: SignedDuration = SignedDuration::from_hours(24);
@@ -60,48 +60,9 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         (CheckStatus::Warning, text, advice)
     });
     findings.check("timelines", None, too_many);
-    // A standby cluster has no primary, which is normal.
-    let has_primary = state.source.is_some() || latest.primary(&view).is_some();
-    let advice = "run `pgha-ctl status` to see why";
     let planned = latest.view(state);
-    let absent = || match planned.is_handing_over() {
-        true => (
-            CheckStatus::Warning,
-            "a switchover or restart is in progress".to_owned(),
-            advice,
-        ),
-        false => (
-            CheckStatus::Problem,
-            "no member is accepting writes".to_owned(),
-            advice,
-        ),
-    };
+    primary::check(&view, &latest, findings);
     let primary = latest.primary(&view).and_then(|name| latest.report(&name));
-    let obstacle = primary.and_then(|it| Some((&it.name, status::write_obstacle(it)?)));
-    let blocked = obstacle.as_ref().map(|(name, it)| {
-        (
-            CheckStatus::Problem,
-            format!("{name} cannot accept writes: {}", it.text),
-            it.hint.as_str(),
-        )
-    });
-    let doubt = primary.and_then(|it| {
-        Some((
-            CheckStatus::Warning,
-            format!(
-                "{} may not be completing commits: {}",
-                it.name,
-                it.write_doubt()?
-            ),
-            "run `pgha-ctl doctor` again; pgha acts if this lasts",
-        ))
-    });
-    let absent = (!has_primary).then(absent).or(blocked).or(doubt);
-    let good = match &state.source {
-        Some(source) => format!("this cluster is a read-only standby of {}", source.name()),
-        None => "one primary is accepting writes".to_owned(),
-    };
-    findings.check("primary", Some(&good), absent);
     let max_age = invariants::gate_report_max_age(state);
     let reports = state
         .members
@@ -350,6 +311,7 @@ fn recent_loss(
     let costly = journal
         .iter()
         .filter(|entry| is_recent(&entry.at, now))
+        .filter(|entry| entry.lost_commits.is_some() || !entry.keeps_acknowledged_commits())
         .filter(|entry| entry.lost_commits != Some(0) && entry.completed_restore().is_none());
     let lost = costly.filter_map(|entry| Some((entry.lost?, entry.lost_commits)));
     let lost: Vec<_> = lost.collect();

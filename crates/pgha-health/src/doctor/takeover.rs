@@ -12,6 +12,7 @@ use crate::HealthMonitor;
 use crate::drift::unlogged_tables;
 
 /// What the members answered.
+#[derive(Default)]
 pub(super) struct Takeover {
     examined: BTreeMap<MemberName, v1::ExamineReply>,
     unlogged: Option<String>,
@@ -43,7 +44,7 @@ impl Takeover {
         readiness: impl Fn(&MemberName) -> Option<Readiness>,
         findings: &mut Findings,
     ) {
-        let mut is_good = true;
+        let mut is_good = !self.examined.is_empty();
         for (name, found) in &self.examined {
             let check = format!("takeover by {name}");
             for text in &found.obstacles {

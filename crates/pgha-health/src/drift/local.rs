@@ -63,7 +63,13 @@ pub(super) async fn watch(
             });
             monitor.node.findings.warn_unchecked("catalog", warning);
         }
-        if let Ok(profile) = profile::read(&monitor, server.clone()).await {
+        let profile = profile::read(&monitor, server.clone()).await;
+        let step = "compare this host's files with those of the other members";
+        monitor
+            .node
+            .findings
+            .attempted_minor(step, profile.as_ref().err());
+        if let Ok(profile) = profile {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&profile);
             monitor.checks.profile.send_replace(profile);
             monitor.node.send(Event::Profile(hash));

@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
 use std::io::Read as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use anyhow::Context as _;
 use pgha_config::{BackupConfig, Config};
 use pgha_core::ClusterState;
 use pgha_core::profile::{Profile, RULES};
@@ -57,15 +59,15 @@ pub(super) async fn read(monitor: &HealthMonitor, server: ServerInfo) -> anyhow:
     let view = joined.raft.state().borrow().clone();
     // A hung disk blocks only this thread.
     let with_files = tokio::task::spawn_blocking(move || {
-        add_files(&mut profile, &local.layout.data_dir, &server.inventory);
+        add_files(&mut profile, &local.layout.data_dir, &server.inventory)?;
         // Until its PostgreSQL has served, a new member may have neither the settings nor the data.
         if profile.postgres.is_some() {
             add_certificate(&mut profile, &local, &view.state);
             add_rules(&mut profile, &local);
         }
-        profile
+        Ok(profile)
     });
-    Ok(with_files.await?)
+    with_files.await?
 }
 
 fn presence(is_present: bool) -> String {
@@ -148,29 +150,46 @@ fn notifications(targets: &[Target]) -> String {
     Vec::from_iter(each.collect::<BTreeSet<_>>()).join(", ")
 }
 
-fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) {
-    // Opening a FIFO would block.
-    let open = |path: &Path| File::open(Some(data_dir.join(path)).filter(|it| it.is_file())?).ok();
+fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) -> anyhow::Result<()> {
+    // PostgreSQL cannot use an unreadable file either. Any other error says nothing about it.
+    let open = |path: &Path| {
+        let path = data_dir.join(path);
+        // Opening a FIFO would block.
+        let opened = path
+            .metadata()
+            .and_then(|it| it.is_file().then(|| File::open(&path)).transpose());
+        match opened {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+                Ok(None)
+            }
+            opened => opened.with_context(|| format!("could not open {}", path.display())),
+        }
+    };
     for (name, paths) in &inventory.installed {
-        let is_present = paths.iter().any(|path| open(path).is_some());
-        profile.items.insert(name.clone(), presence(is_present));
+        let found = paths
+            .iter()
+            .find_map(|path| open(path).transpose())
+            .transpose()?;
+        profile
+            .items
+            .insert(name.clone(), presence(found.is_some()));
     }
     if inventory.installed.contains_key("library pg_cron") {
         // Its jobs log in from whichever host is primary.
-        let passwords = std::env::home_dir().and_then(|home| open(&home.join(".pgpass")));
+        let passwords = open(&std::env::home_dir().unwrap_or_default().join(".pgpass"))?;
         let name = "~/.pgpass for pg_cron".to_owned();
         profile.items.insert(name, presence(passwords.is_some()));
     }
     for (name, path) in &inventory.contents {
-        let content = open(path).and_then(|file| {
-            let (size, mut start) = (file.metadata().ok()?.len(), Vec::new());
-            file.take(CONTENT_BYTES_MAX).read_to_end(&mut start).ok()?;
-            Some(checksum((size, start)))
-        });
-        profile
-            .items
-            .insert(name.clone(), content.unwrap_or_default());
+        let mut content = String::new();
+        if let Some(file) = open(path)? {
+            let (size, mut start) = (file.metadata()?.len(), Vec::new());
+            file.take(CONTENT_BYTES_MAX).read_to_end(&mut start)?;
+            content = checksum((size, start));
+        }
+        profile.items.insert(name.clone(), content);
     }
+    Ok(())
 }
 
 /// The authentication rules that each member stores for itself. Those of its configuration that allow

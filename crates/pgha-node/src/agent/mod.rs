@@ -364,6 +364,7 @@ impl Agent {
             .record(&decision.blocked, clock::now());
         self.local.leader.outranked_since = decision.outranked_since;
         self.test_links(&state.state, &decision.tests_links);
+        self.test_ports(&state.state, decision.tests_port);
         self.publish_session_status(&state.state, &decision);
         decision
     }

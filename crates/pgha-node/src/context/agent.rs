@@ -52,6 +52,8 @@ pub enum Event {
     Reconnected,
     /// The test connection to this port, begun at this time, has failed.
     LinkTestFailed((MemberName, pgha_core::report::Port), Mono),
+    /// A test of a member's port for clients that began in this epoch has ended.
+    PortTested(Epoch, MemberName, Result<(), String>),
     /// A batch of idle sessions was terminated.
     IdleDisconnected,
     /// A stop that waited for logins was sent to PostgreSQL.

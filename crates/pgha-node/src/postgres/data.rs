@@ -11,8 +11,8 @@ use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{
-    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, modes, restored,
-    rewound_to, timeline,
+    DataDirectory, Marker, WalTail, end_of_wal, end_of_wal_files, modes, restored, rewound_to,
+    timeline,
 };
 
 use super::LocalPostgres;

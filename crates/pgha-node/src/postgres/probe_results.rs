@@ -140,7 +140,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         processes: probe.processes,
         is_replay_blocked,
         idle_xmin_slots,
-        waiting_commit: probe.waiting_commit,
+        waiting_commit: None,
         overrides_standbys: probe.overrides_standbys,
         lock_holders: None,
         history_ahead: None,

@@ -22,8 +22,8 @@ use pgha_data::files::blocking_io;
 use pgha_data::postmaster::{remove_corrupt_lock_files, running_postmaster};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
-    ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby, rewound_to,
-    stale_postmaster_pid, tablespaces, timeline,
+    ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby,
+    rewound_to, stale_postmaster_pid, tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;

@@ -33,8 +33,6 @@ pub struct Probe {
     /// Primary: a process is waiting for WAL to be written or flushed. False while a new segment is
     /// initialised, which takes long on a slow disk.
     pub awaits_flush: bool,
-    /// Primary: when the oldest transaction began whose commit waits for standbys, in microseconds.
-    pub waiting_commit: Option<i64>,
     /// `synchronous_standby_names` is not what pgha has written, as after `ALTER SYSTEM`.
     pub overrides_standbys: bool,
     /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
@@ -274,7 +272,6 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         replay_paused: row.flag("replay_paused"),
         startup_wait: row.text("startup_wait").map(str::to_owned),
         awaits_flush: row.flag("awaits_flush"),
-        waiting_commit: row.optional("waiting_commit")?,
         overrides_standbys: row.flag("overrides_standbys"),
         has_hidden_processes: row.flag("misses_processes"),
         processes: row.required("processes")?,
@@ -362,19 +359,17 @@ SELECT r AS in_recovery,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
  pg_catalog.current_setting('pgha.standbys', true)
   <> '=' || pg_catalog.current_setting('synchronous_standby_names') AS overrides_standbys,
- processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush,
- (extract(epoch FROM waiting_commit) * 1000000)::bigint AS waiting_commit
+ processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
  (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait,
    bool_or(lower(wait_event) IN ('walwrite', 'walsync'))
     AND NOT bool_or(lower(wait_event) IN ('walinitwrite', 'walinitsync')) AS awaits_flush,
-   min(xact_start) FILTER (WHERE wait_event = 'SyncRep') AS waiting_commit,
    bool_or(backend_type IS NULL) AS misses_processes
-  FROM (SELECT backend_type, wait_event, xact_start
+  FROM (SELECT backend_type, wait_event
     FROM (SELECT pg_catalog.pg_stat_get_backend_pid(id) AS own FROM pg_catalog.pg_stat_get_backend_idset() AS id
       WHERE pg_catalog.pg_stat_get_backend_dbid(id) = 0 OFFSET 0) AS background,
       pg_catalog.pg_stat_get_activity(own)
-    UNION ALL SELECT '', pg_catalog.pg_stat_get_backend_wait_event(id), pg_catalog.pg_stat_get_backend_xact_start(id)
+    UNION ALL SELECT '', pg_catalog.pg_stat_get_backend_wait_event(id)
     FROM pg_catalog.pg_stat_get_backend_idset() AS id
     WHERE pg_catalog.pg_stat_get_backend_xact_start(id) IS NOT NULL) AS working) AS activity,
   (SELECT count(*) AS processes FROM pg_catalog.pg_stat_get_backend_idset()) AS total";

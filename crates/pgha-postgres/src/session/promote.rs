@@ -227,4 +227,4 @@ const HOLDERS_OF_SNAPSHOTS: &str = "\
 SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid))
 FROM pg_catalog.pg_stat_get_activity(NULL)
 WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()
- AND (backend_xmin IS NOT NULL OR state <> 'idle')";
+ AND (backend_xmin IS NOT NULL OR state NOT IN ('idle', 'disabled'))";

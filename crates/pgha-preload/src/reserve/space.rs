@@ -42,7 +42,9 @@ pub(super) struct Disks {
 impl Disks {
     #[inline]
     pub(super) fn get() -> Option<Self> {
-        let Active { pg, board, shared } = active()?;
+        let Active {
+            pg, board, shared, ..
+        } = active()?;
         let reserve = board.reserve()?;
         Some(Self {
             pg,

@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::limits::StartupSlot;
+use crate::port_test;
 use crate::preamble::{Forwarded, PortKind, Preamble};
 use crate::protocol::{CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION};
 use crate::relay::{Relay, Visibility};
@@ -153,6 +154,13 @@ impl Handshake {
             let has_origin = self.consume_preamble(size, peer)?;
             let upstream = self.admit_forwarded(preamble, has_origin).await?;
             return Ok((upstream, Visibility::Hidden));
+        }
+        if packet == FirstPacket::Startup && port_test::is_request(self.client.buffered()) {
+            if port_test::can_hand_over(&self.shared).await {
+                let (request, limit) = (self.client.buffered(), self.shared.limits.answer_timeout);
+                let _gone = self.client.send(request, limit).await;
+            }
+            return Err(HandshakeEnd::ClientGone);
         }
         if packet == FirstPacket::Cancel {
             cancel::forward(self.client.buffered(), self.port, &self.shared).await;

@@ -216,6 +216,12 @@ impl Variables {
         );
         // `[::]` also accepts IPv4.
         let public = if has_ipv6 { "[::]" } else { "0.0.0.0" };
+        // The chart cannot know the pod's family, and PgBouncer listens on only one.
+        for name in ["PGHA_POOLER_LISTEN", "PGHA_POOLER_RO"] {
+            if let Some(address) = settings.get_mut(name).filter(|_| !has_ipv4) {
+                *address = address.replace("0.0.0.0", public);
+            }
+        }
         let ip = match self.is_standalone() {
             // A standalone server is reachable only through its application port.
             true => "127.0.0.1",

@@ -52,7 +52,10 @@ pub(super) fn adoption(
     let plan = serde_json::from_slice::<Value>(&output.stdout);
     let mut plan = plan.map_err(|_| anyhow!(error_of(&output)))?;
     let differences = serde_json::from_value(plan["differences"].take())?;
-    Ok((differences, serde_json::from_value(plan["obstacles"].take())?))
+    Ok((
+        differences,
+        serde_json::from_value(plan["obstacles"].take())?,
+    ))
 }
 
 fn error_of(output: &Output) -> String {

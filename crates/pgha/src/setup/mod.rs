@@ -53,11 +53,17 @@ pub(crate) fn main(args: SetupArgs) -> ExitCode {
     let plan = match prepare(args) {
         Ok(Some(plan)) => plan,
         Ok(None) => {
-            let outcome = if dry_run { Ok(false) } else { system::ensure_service() };
+            let outcome = if dry_run {
+                Ok(false)
+            } else {
+                system::ensure_service()
+            };
             return match outcome {
                 Ok(has_changed) => {
                     print(match has_changed {
-                        true => "This host is already set up. Its service is now enabled and started.\n",
+                        true => {
+                            "This host is already set up. Its service is now enabled and started.\n"
+                        }
                         false => "This host is already set up: nothing was changed.\n",
                     });
                     ExitCode::SUCCESS
@@ -165,7 +171,10 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Option<Plan>> {
         let obstacles;
         (differences, obstacles) = check::adoption(&config, secrets.as_ref(), &account)?;
         // A member that is set up again may be running, and hold the ports.
-        ensure!(args.replace || obstacles.is_empty(), obstacles.join("; and "));
+        ensure!(
+            args.replace || obstacles.is_empty(),
+            obstacles.join("; and ")
+        );
     }
     let directories = directories::to_prepare(&data_dir, &checked, &account)?;
     let disables_remove_ipc = system::is_ipc_removed_at_logout(&account);

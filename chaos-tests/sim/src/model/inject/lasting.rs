@@ -8,6 +8,7 @@ use crate::faults::link_cases::LinkCase;
 use crate::model::World;
 use crate::model::event::Event;
 use crate::model::links::Port;
+use crate::model::wal::RecordKind;
 use crate::time::Nanos;
 
 /// What stays broken.
@@ -17,7 +18,7 @@ pub struct LastingFaults {
     pub since: Nanos,
     /// The groups of healthy members whose sidecars all reach each other.
     pub cores: Vec<Vec<usize>>,
-    /// A disk or a PostgreSQL hangs.
+    /// A disk or a PostgreSQL hangs, or clients cannot connect to a member.
     pub has_hang: bool,
     /// All hosts were shut down together, and only the core returns.
     pub is_shutdown: bool,
@@ -34,13 +35,16 @@ enum LastingFault {
     PostgresPortClosed,
     RandomPortsClosed,
     PacketLoss,
+    SmallPacketsOnly,
+    NoNewConnections,
+    SlowLink,
     RaftDiskHangs,
     DataDiskHangs,
     PostgresHangs,
 }
 
 impl LastingFault {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 14] = [
         Self::None,
         Self::PowerLoss,
         Self::Freeze,
@@ -49,6 +53,9 @@ impl LastingFault {
         Self::PostgresPortClosed,
         Self::RandomPortsClosed,
         Self::PacketLoss,
+        Self::SmallPacketsOnly,
+        Self::NoNewConnections,
+        Self::SlowLink,
         Self::RaftDiskHangs,
         Self::DataDiskHangs,
         Self::PostgresHangs,
@@ -90,7 +97,7 @@ impl World {
             self.count("lasting BlockedReplay");
             self.block_replay(node);
         }
-        let mut has_hang = false;
+        let mut has_hang = others.iter().any(|it| !self.links.serves_clients(*it));
         for n in &mut self.nodes {
             n.disk_hangs = n.disk_stalls;
             let postgres = n.postgres.as_ref();
@@ -168,6 +175,17 @@ impl World {
             LastingFault::PacketLoss => {
                 let percent = self.rng.random_range(10..=50);
                 self.links.loss.insert(node, percent);
+            }
+            LastingFault::SmallPacketsOnly => drop(self.links.small_packets.insert(node)),
+            LastingFault::NoNewConnections => drop(self.links.no_new_connections.insert(node)),
+            LastingFault::SlowLink => {
+                self.links.slow.insert(node);
+                // One large statement.
+                for writer in 0..self.nodes.len() {
+                    if self.nodes[writer].is_writable() {
+                        (0..200).for_each(|_| self.write(writer, RecordKind::Background));
+                    }
+                }
             }
             LastingFault::RaftDiskHangs => self.nodes[node].disk_stalls = true,
             LastingFault::DataDiskHangs => self.stall_data_disk(node),

@@ -2,6 +2,7 @@
 
 pub(super) mod cached;
 mod cluster;
+mod findings;
 mod member;
 mod postgres;
 
@@ -20,6 +21,7 @@ use member::{
 };
 use postgres::postgres_metrics;
 
+pub(super) use findings::Prober;
 pub(super) use postgres::{PostgresStatistics, statistics};
 
 pub(super) async fn metrics(State(http): State<HttpState>) -> Response {
@@ -28,6 +30,7 @@ pub(super) async fn metrics(State(http): State<HttpState>) -> Response {
         None => Vec::new(),
     };
     let mut families = families(&http);
+    families.push(findings::findings_metric(&http.monitor, &http.prober).await);
     families.extend(postgresql);
     // The library refuses a metric that has no value now.
     families.retain(|family| !family.get_metric().is_empty());

@@ -91,6 +91,12 @@ async fn plan(
         }
     };
     ensure_enough_standbys(&view.state, &change).map_err(Refused::from)?;
+    let leaves = |name: &MemberName| match &change {
+        Change::Stop(names) => names.contains(name),
+        change => removed_by(change).is_some_and(|it| it.0 == name),
+    };
+    let spared = joined.with_view(|view| view.check_spared(leaves));
+    spared.map_err(Refused::from)?;
     let record = Record {
         kind,
         ..commit::record_of(joined, &view.state, by, &change)

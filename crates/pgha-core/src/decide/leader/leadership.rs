@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::TRANSFER_DELAY;
 use super::reports::Reports;
-use crate::decide::timers::REPORT_INTERVAL;
+use crate::decide::timers::{ANSWER_TIMEOUT, REPORT_INTERVAL};
 use crate::decide::{Action, Decision, Input};
 use crate::membership::has_pending_voters;
 use crate::report::MemberReport;
@@ -148,6 +148,28 @@ pub(super) fn transfer_leadership(
     let count = better.iter().filter(is_tried).count() as u64;
     let next = usize::try_from(tried.as_nanos() / TURN_NANOS % count).unwrap_or(0);
     decision.act(Action::TransferLeadership(better[next].1.clone()));
+}
+
+/// Offers the Raft leadership to each voter in turn while this member hears no quorum. Heartbeats are
+/// smaller than reports, and may still get through.
+pub(super) fn leave_if_uninformed(input: &Input<'_>, decision: &mut Decision) {
+    let me = &input.me.name;
+    if input.is_quorum(|it| it == me || input.fresh(it).is_some()) {
+        return;
+    }
+    let since = *decision
+        .outranked_since
+        .insert(input.local.leader.outranked_since.unwrap_or(input.now));
+    let tried = input.raft.transfer_tried.unwrap_or_default();
+    let due = (since + ANSWER_TIMEOUT + input.local.host.latency).max(tried + TRANSFER_DELAY);
+    if input.now < due {
+        return decision.wake(input.now, due);
+    }
+    let others = input.raft.voters.values().filter(|it| *it != me);
+    let turn = tried.as_nanos() / TURN_NANOS % others.clone().count().max(1) as u64;
+    if let Some(next) = others.clone().nth(turn as usize) {
+        decision.act(Action::TransferLeadership(next.clone()));
+    }
 }
 
 /// Whether a change of membership is under way, or a member that answers still waits for its vote.

@@ -57,6 +57,7 @@ pub(super) fn decide(input: &Input<'_>, decision: &mut Decision) {
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),
     }
+    leadership::leave_if_uninformed(input, decision);
     operations::advance(input, &reports, decision);
     leadership::raise_level(input, &reports, decision);
     decision.keep_first_proposal(input.state.level);

@@ -3,9 +3,11 @@
 use super::reports::Reports;
 use super::silence;
 use crate::decide::input::step;
-use crate::decide::member::health;
+use crate::decide::member::{health, port};
 use crate::decide::{Decision, Input};
+use crate::impairment::Impairment;
 use crate::journal::{Cause, TimedStep};
+use crate::report::MemberReport;
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
 use crate::takeover::Replicas;
@@ -55,6 +57,9 @@ pub(super) fn revoke_cause(
     if let Some(expired) = silence::expired(input, reports, record, decision) {
         return Some(expired);
     }
+    if let Some(cause) = unaware_primary(input, reports, record) {
+        return Some((cause, vec![step("seen", 0)]));
+    }
     let has_deadline = match record.kind {
         _ if record.opened => false,
         StartKind::Promotion => true,
@@ -71,6 +76,24 @@ pub(super) fn revoke_cause(
     );
     let cause = Cause::PromotionFailed { why };
     (input.now >= overdue).then(|| (cause, vec![step("seen", 0)]))
+}
+
+/// Ends the lease of a primary that would step down if it heard the reports of a quorum. Its renewals
+/// are smaller than those, and may still get through.
+fn unaware_primary(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+) -> Option<Cause> {
+    let impairment = Impairment::UnreachablePort;
+    let fails = |it: &&MemberReport| it.links.port_failure.is_some();
+    let reporters = Vec::from_iter(reports.all_fresh().filter(fails).map(|it| it.name.clone()));
+    let hears = |it: &MemberReport| reporters.iter().all(|name| !it.links.silent.contains(name));
+    let is_due = port::is_unreachable(input, reports.all_fresh())
+        && !reports.fresh(&record.node).is_some_and(hears)
+        && input.now >= input.since.phase + impairment.backoff(input.state, &record.node);
+    let why = Some(impairment.cause().into());
+    is_due.then_some(Cause::Expired { reporters, why })
 }
 
 /// When the new primary last reported that its recovery advances, unless it has reported otherwise

@@ -1,5 +1,6 @@
-//! Whether a primary's commits complete. It compares WAL positions, so it writes nothing itself, and
-//! neither locks nor slow queries count.
+//! Whether a primary's commits complete. The age of the oldest wait shows what clients see, and the
+//! WAL positions show whether the standbys are stuck or only behind. Locks and slow queries affect
+//! neither.
 
 use std::time::Duration;
 
@@ -17,6 +18,10 @@ pub(in crate::decide) struct CommitWait {
     pub(in crate::decide) stalled_for: Duration,
     /// The same, since a standby last advanced that is still catching up.
     pub(in crate::decide) idle_for: Duration,
+    /// For how long the oldest commit has waited since the primary last lacked a quorum.
+    pub(in crate::decide) waited_for: Duration,
+    /// When that was.
+    lacked_quorum_at: Mono,
     /// A commit waits although the standbys have flushed it: its session uses `remote_apply`.
     pub(in crate::decide) awaits_replay: bool,
     /// When the stall began.
@@ -24,7 +29,7 @@ pub(in crate::decide) struct CommitWait {
     /// The position and time of the last probe, if WAL was unconfirmed.
     pending: Option<(Option<Lsn>, Mono)>,
     /// The oldest waiting commit, a position beyond it, and when that was last not flushed.
-    oldest: Option<(i64, Lsn, Mono)>,
+    oldest: Option<(Mono, Lsn, Mono)>,
     /// The slots that were behind the end of WAL at the last probe.
     behind: Vec<(String, Lsn)>,
 }
@@ -59,6 +64,11 @@ impl CommitWait {
         released: Option<Lsn>,
         has_quorum: bool,
     ) {
+        if !has_quorum {
+            self.lacked_quorum_at = probe.at;
+        }
+        let since = probe.waiting_commit.unwrap_or(probe.at);
+        self.waited_for = probe.at.since(since.max(self.lacked_quorum_at));
         let is_pending = released < Some(probe.received);
         let unmoved = self
             .pending

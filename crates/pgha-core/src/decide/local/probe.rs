@@ -57,8 +57,8 @@ pub struct Probe {
     pub is_delayed: bool,
     /// On a standby: replay is waiting for a query that conflicts with it.
     pub is_replay_blocked: bool,
-    /// On a primary: identifies the oldest transaction whose commit waits for standbys.
-    pub waiting_commit: Option<i64>,
+    /// On a primary: when the oldest commit that waits for standbys began to wait.
+    pub waiting_commit: Option<Mono>,
     /// `synchronous_standby_names` is not what pgha has written, as after `ALTER SYSTEM`.
     pub overrides_standbys: bool,
     /// The physical slots that hold an `xmin`, and that nothing streams from.

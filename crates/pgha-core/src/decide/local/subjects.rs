@@ -153,6 +153,8 @@ pub struct Host {
     pub store_fsync: Duration,
     /// When the last failed test connection to each port was begun.
     pub failed_connections: BTreeMap<(MemberName, Port), Mono>,
+    /// The tests of the primary's port for clients.
+    pub port_tests: super::PortTests,
     /// The free space available to PostgreSQL.
     pub free_space: FreeSpace,
     /// When the free-space state last changed.

@@ -327,7 +327,7 @@ mod tests {
                 at: Mono::from_millis(second * 1000),
                 received: Lsn(8),
                 senders: vec![receiver],
-                waiting_commit,
+                waiting_commit: waiting_commit.map(Mono::from_millis),
                 ..Probe::default()
             };
             local.record_probe(&probe, &LeaseView::default(), Duration::ZERO);

@@ -118,7 +118,13 @@ pub(super) fn may_commit_alone(input: &Input<'_>) -> bool {
 
 /// The problem to show while this primary's commits are blocked, with the cause.
 pub fn commits_finding(input: &Input<'_>) -> Option<Finding> {
-    let stall = stall(input).filter(|it| it.is_blocked)?;
+    let wait = &input.local.synchronous.wait;
+    let is_stuck = stall(input).is_some_and(|it| it.is_blocked);
+    let is_waiting =
+        matches!(input.local.tree, Tree::Primary { .. }) && wait.waited_for >= timeout(input);
+    if !is_stuck && !is_waiting {
+        return None;
+    }
     let (state, me, set) = (input.state, &input.me.name, input.state.sync_set());
     let caught_up = &input.local.synchronous.caught_up;
     let late = set
@@ -131,12 +137,23 @@ pub fn commits_finding(input: &Input<'_>) -> Option<Finding> {
         names => names,
     };
     let failover = "or run `pgha-ctl failover --to MEMBER` on another member";
-    let (cause, hint) = if stall.awaits_replay {
+    let (cause, hint) = if !is_stuck && set.confirmations() == 0 {
+        (
+            "they need no standby any more, but only the checkpointer can release them, and it is busy"
+                .to_owned(),
+            format!("wait for the checkpoint on {me} to finish, and check its disk"),
+        )
+    } else if wait.awaits_replay {
         (
             format!(
                 "sessions with synchronous_commit = remote_apply wait for WAL replay on {late}"
             ),
             format!("end the long queries or resume replay on {late}"),
+        )
+    } else if !is_stuck {
+        (
+            format!("they wait behind a backlog of WAL for {late}"),
+            format!("check the bandwidth between {me} and {late}, their disks, and large writes"),
         )
     } else if input.store_stalls() {
         (

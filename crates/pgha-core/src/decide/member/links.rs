@@ -33,6 +33,7 @@ pub(in crate::decide) fn report(input: &Input<'_>) -> Links {
         relayed = relayed.max(report.links.offer.as_ref());
     }
     links.relayed = relayed.cloned();
+    links.port_failure = super::port::failure(input);
     let failures = input.local.host.failed_connections.iter();
     let recent =
         failures.filter(|(_, at)| input.now < **at + FAILURE_MEMORY + input.local.host.latency);

@@ -19,6 +19,7 @@ pub(super) mod handover;
 pub(super) mod health;
 pub(super) mod links;
 mod maintenance;
+pub(super) mod port;
 mod preparation;
 mod primary;
 mod repair;
@@ -65,6 +66,7 @@ pub(super) fn decide(input: &Input<'_>, decision: &mut Decision) {
         decision.wake(input.now, at);
     }
     links::watch(input, decision);
+    port::watch(input, decision);
     serving::watch(input, decision);
 }
 

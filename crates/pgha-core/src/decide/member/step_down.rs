@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::commits;
 use super::control::stop;
+use super::{commits, port};
 use crate::decide::{Action, Decision, Input, StepDown, StopMode};
 use crate::free_space::FreeSpace;
 use crate::health::DiskState;
@@ -72,6 +72,9 @@ fn due_stop(input: &Input<'_>, record: &PrimaryRecord, impairment: Impairment) -
             let is_shared = || input.live_reports().any(|report| report.health.logins_fail);
             (is_due && (has_working_successor(input, record) || !is_shared()))
                 .then_some(StopMode::Fast)
+        }
+        Impairment::UnreachablePort => {
+            port::is_unreachable(input, input.fresh_reports()).then_some(StopMode::Fast)
         }
         Impairment::BlockedCommits => commits::due_stop(input),
         // It still serves reads. A fast stop sends the replicas the remaining WAL, even if its

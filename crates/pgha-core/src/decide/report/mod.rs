@@ -190,6 +190,7 @@ fn grant_report(input: &Input<'_>) -> GrantReport {
     GrantReport {
         epoch: grant.epoch,
         silent: input.reports_silence_at().is_some_and(|at| input.now >= at),
+        is_overdue: grant.silent_at.is_some_and(|at| input.now >= at),
         released: grant.released.clone(),
         flush_lsn: grant.flush_lsn,
         remembers: grant.remembers,

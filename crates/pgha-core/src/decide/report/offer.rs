@@ -25,9 +25,12 @@ pub(super) fn own(input: &Input<'_>, own: &MemberReport) -> Option<Offer> {
     }
     let blames_primary = |it: &&&MemberReport| {
         let mut ports = [Port::Raft, Port::Postgres].into_iter();
-        ports.any(|port| {
-            it.cannot_connect(&record.node, port) && !it.cannot_connect(&own.name, port)
-        })
+        let failure = it.links.port_failure.as_ref();
+        failure
+            .is_some_and(|it| it.epoch == record.epoch && it.has_lasted && !it.working.is_empty())
+            || ports.any(|port| {
+                it.cannot_connect(&record.node, port) && !it.cannot_connect(&own.name, port)
+            })
     };
     let end = group.iter().filter_map(|it| it.grant.flush_lsn).max();
     let replicas = Replicas::new(state, record, group.iter().copied(), end);

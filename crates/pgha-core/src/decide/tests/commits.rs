@@ -202,12 +202,23 @@ fn the_last_standbys_stay_while_the_quorum_shuts_down() {
 fn a_standby_counts_by_its_replay_once_a_commit_waits_for_that() {
     for (waiting_commit, expected) in [(None, true), (Some(7), false)] {
         let scene = probed(5_000, |_| Probe {
-            waiting_commit,
+            waiting_commit: waiting_commit.map(crate::Mono::from_millis),
             ..flushed(END)
         });
         assert_eq!(keeps_standbys(&scene), expected);
         assert_eq!(scene.commits_finding().is_none(), expected);
     }
+}
+
+#[test]
+fn a_commit_that_waits_behind_a_backlog_is_reported_and_changes_nothing() {
+    let scene = probed(5_000, |step| Probe {
+        waiting_commit: Some(crate::Mono::ZERO),
+        ..flushed(step)
+    });
+    let found = scene.commits_finding().expect("commits are blocked");
+    assert!(found.text.contains("backlog of WAL"), "{found:?}");
+    assert_eq!(scene.own_report().commit_stall(), None);
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
         scene.local.synchronous.record_start(set, true);
         scene.local.record_probe(Probe {
             at: NOW,
-            waiting_commit: is_commit_waiting.then_some(1),
+            waiting_commit: is_commit_waiting.then_some(NOW),
             ..Probe::default()
         });
         let returned = Sender {

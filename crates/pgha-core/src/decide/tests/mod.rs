@@ -25,6 +25,7 @@ mod lost_wal;
 mod maintenance;
 mod major_upgrade;
 mod operations;
+mod port;
 mod preparation;
 mod primary;
 mod read;

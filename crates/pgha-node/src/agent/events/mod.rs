@@ -89,6 +89,9 @@ impl Agent {
                 let last = self.local.host.failed_connections.entry(port).or_default();
                 *last = at.max(*last);
             }
+            Event::PortTested(epoch, name, result) => {
+                self.local.host.port_tests.record(epoch, name, result);
+            }
             Event::Slots(outcome) => {
                 let findings = &self.context.node.findings;
                 findings.attempted("update replication slots", outcome.err());

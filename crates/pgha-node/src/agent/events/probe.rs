@@ -38,6 +38,13 @@ impl Agent {
                 self.refusal = None;
                 self.log_override(&probe);
                 probe.restart_pending = self.restart_pending.keys().cloned().collect();
+                // The WAL position must have been read after the wait began.
+                let before = self.local.run.probe.as_ref().map(|it| it.at);
+                let oldest = self
+                    .guard
+                    .as_ref()
+                    .and_then(|it| it.board().oldest_commit_wait());
+                probe.waiting_commit = oldest.filter(|since| Some(*since) <= before);
                 self.filter_senders(&mut probe);
                 self.times.record_probe(&probe);
                 self.local.record_probe(*probe);

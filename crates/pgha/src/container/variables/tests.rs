@@ -76,7 +76,14 @@ fn ports_listen_on_ipv6_if_the_container_has_it() {
         ("127.0.0.1 fd00::1", "[::]"),
         ("10.0.0.1 fd00::1", "0.0.0.0"),
     ] {
-        let found = settings_at(addresses, &[("PGHA_DISCOVER", "db:7400")]);
+        let found = settings_at(
+            addresses,
+            &[
+                ("PGHA_DISCOVER", "db:7400"),
+                ("PGHA_POOLER_RO", "0.0.0.0:6433"),
+            ],
+        );
+        assert_eq!(found["PGHA_POOLER_RO"], format!("{members}:6433"));
         assert_eq!(found["PGHA_PROXY_RW"], "[::]:5432");
         assert_eq!(found["PGHA_HTTP_LISTEN"], "[::]:8008");
         assert_eq!(found["PGHA_LISTEN"], format!("{members}:7400"));

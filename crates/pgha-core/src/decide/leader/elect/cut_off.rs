@@ -3,6 +3,7 @@
 use super::election::Election;
 use crate::decide::leader::reports::Reports;
 use crate::decide::timers::RECONNECT_MARGIN;
+use crate::impairment::Impairment;
 use crate::journal::Cause;
 use crate::report::{MemberReport, Port, Role};
 use crate::{ClusterState, MemberName};
@@ -22,6 +23,8 @@ pub(super) fn reason(election: &Election<'_>, report: &MemberReport) -> Option<&
     let is_synchronous = input.state.guaranteed_sets().is_some();
     if is_steady && !input.is_quorum(|it| links.is_mutual(it)) {
         Some("it is not in contact with a quorum")
+    } else if Impairment::UnreachablePort.count(input.state, name) > 0 {
+        Some("new clients could not connect to its port")
     } else if is_synchronous && input.state.has_failed_to_commit(name) {
         Some("it could not commit as primary")
     } else if is_synchronous

@@ -190,9 +190,11 @@ impl Pending<'_> {
         if !may_have_more || !was_silent || reports.released(previous.epoch).is_some() {
             return None;
         }
-        // Renewals get through before reports do.
+        // Renewals get through before reports do, but none follow from behind a firewall.
         let mut grants = reports.all_fresh().map(|report| &report.grant);
-        if grants.any(|grant| grant.epoch == previous.epoch && grant.promised && !grant.silent) {
+        if grants.any(|grant| grant.epoch == previous.epoch && grant.promised && !grant.silent)
+            && !cut_off::is_unreachable(reports, &previous.node)
+        {
             return Some(self.long);
         }
         // No successor gets the lease before the grants expire. Until shortly before that, waiting

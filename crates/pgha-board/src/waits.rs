@@ -1,0 +1,35 @@
+//! The commits that wait for a standby. Backends write this, and the sidecar reads it.
+
+use core::sync::atomic::AtomicU64;
+use core::sync::atomic::Ordering::Relaxed;
+
+/// Where [`CommitWaits`] is in the board's file. That is a page boundary for every page size.
+pub const OFFSET: usize = 1 << 16;
+
+const SLOTS: usize = 512;
+/// A commit that finds these taken is not recorded, but older ones are.
+const TRIES: usize = 16;
+
+/// When each waiting commit began to wait. A free slot is zero.
+#[derive(Debug)]
+#[repr(C)]
+pub struct CommitWaits([AtomicU64; SLOTS]);
+
+impl CommitWaits {
+    /// Records a wait, and returns the slot that has to be set to zero when it ends.
+    pub fn begin(&self, pid: usize, since: u64) -> Option<&AtomicU64> {
+        let mut slots = (0..TRIES).map(|it| &self.0[(pid + it) % SLOTS]);
+        slots.find(|it| it.compare_exchange(0, since, Relaxed, Relaxed).is_ok())
+    }
+
+    /// When the oldest wait began.
+    pub fn oldest(&self) -> Option<u64> {
+        let times = self.0.iter().map(|it| it.load(Relaxed));
+        times.filter(|it| *it != 0).min()
+    }
+
+    /// Forgets the waits of a server that has crashed.
+    pub fn clear(&self) {
+        self.0.iter().for_each(|it| it.store(0, Relaxed));
+    }
+}
