@@ -1,21 +1,31 @@
-//! The commits that wait for a standby. Backends write this, and the sidecar reads it.
+//! What PostgreSQL's processes wait for. They write this, and the sidecar reads it.
 
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
 
-/// Where [`CommitWaits`] is in the board's file. That is a page boundary for every page size.
+/// Where [`Waits`] is in the board's file. That is a page boundary for every page size.
 pub const OFFSET: usize = 1 << 16;
 
-const SLOTS: usize = 512;
-/// A commit that finds these taken is not recorded, but older ones are.
+const SLOTS: usize = 256;
+/// A wait that finds these taken is not recorded, but older ones are.
 const TRIES: usize = 16;
 
-/// When each waiting commit began to wait. A free slot is zero.
+/// The waits of one server.
 #[derive(Debug)]
 #[repr(C)]
-pub struct CommitWaits([AtomicU64; SLOTS]);
+pub struct Waits {
+    /// Commits that wait for a standby.
+    pub commits: WaitTable,
+    /// Writes to standard error, which leads to the log.
+    pub log: WaitTable,
+}
 
-impl CommitWaits {
+/// When each wait began. A free slot is zero.
+#[derive(Debug)]
+#[repr(C)]
+pub struct WaitTable([AtomicU64; SLOTS]);
+
+impl WaitTable {
     /// Records a wait, and returns the slot that has to be set to zero when it ends.
     pub fn begin(&self, pid: usize, since: u64) -> Option<&AtomicU64> {
         let mut slots = (0..TRIES).map(|it| &self.0[(pid + it) % SLOTS]);

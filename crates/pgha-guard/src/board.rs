@@ -17,12 +17,12 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use parking_lot::Mutex;
 use pgha_board::gate::{Server, Term};
-use pgha_board::waits::{self, CommitWaits};
+use pgha_board::waits::{self, WaitTable, Waits};
 use pgha_board::{Board, SharedTerm};
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Mono};
 
-const BOARD_BYTES: usize = waits::OFFSET + size_of::<CommitWaits>();
+const BOARD_BYTES: usize = waits::OFFSET + size_of::<Waits>();
 /// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader
 /// wait longer.
 const READ_ATTEMPTS_MAX: u32 = 1000;
@@ -147,13 +147,13 @@ impl LeaseBoard {
         &self.words().gate
     }
 
-    /// When the oldest commit that waits for a standby began to wait.
+    /// When the oldest wait of a kind began. The waits of a server that has crashed stay until the next
+    /// start.
     #[allow(unsafe_code)]
-    pub fn oldest_commit_wait(&self) -> Option<Mono> {
+    pub fn oldest_wait(&self, kind: fn(&Waits) -> &WaitTable) -> Option<Mono> {
         // SAFETY: as for `words`, and the offset is within the mapping.
-        let waits: &CommitWaits =
-            unsafe { self.shared.words.byte_add(waits::OFFSET).cast().as_ref() };
-        waits.oldest().map(Mono::from_nanos)
+        let waits = unsafe { self.shared.words.byte_add(waits::OFFSET).cast().as_ref() };
+        kind(waits).oldest().map(Mono::from_nanos)
     }
 
     /// Sets the term of the port's read-write or read-only sessions. Callers take turns.

@@ -220,7 +220,12 @@ pub unsafe extern "C" fn epoll_wait(
     let holds_interrupts = pg.InterruptHoldoffCount.load(Relaxed) > 0;
     // A commit waits for locks before it holds interrupts, and only for standbys afterwards.
     if IS_COMMITTING.load(SeqCst) && holds_interrupts && WAIT.get().is_none() {
-        WAIT.set(active.waits.begin(sys::getpid() as usize, sys::now()));
+        WAIT.set(
+            active
+                .waits
+                .commits
+                .begin(sys::getpid() as usize, sys::now()),
+        );
     }
     if !IS_COMMITTING.load(SeqCst) && !holds_interrupts {
         IS_INTERRUPTIBLE.store(true, SeqCst);

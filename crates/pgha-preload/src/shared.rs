@@ -4,7 +4,7 @@ use core::ffi::c_int;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use pgha_board::Board;
-use pgha_board::waits::{self, CommitWaits};
+use pgha_board::waits::{self, Waits};
 
 use crate::postgres::{self, Postgres};
 use crate::sys::{self, Global};
@@ -32,7 +32,7 @@ pub(crate) struct Scan {
 pub(crate) struct Active {
     pub(crate) pg: &'static Postgres,
     pub(crate) board: &'static Board,
-    pub(crate) waits: &'static CommitWaits,
+    pub(crate) waits: &'static Waits,
     pub(crate) shared: &'static Shared,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn map(board: c_int) -> Option<()> {
             pg: postgres::get()?,
             board: &*map(size_of::<Board>(), READ, SHARED, (board, 0))?.cast(),
             waits: &*map(
-                size_of::<CommitWaits>(),
+                size_of::<Waits>(),
                 READ_AND_WRITE,
                 SHARED,
                 (board, waits::OFFSET),
@@ -70,7 +70,8 @@ pub(crate) fn map(board: c_int) -> Option<()> {
             .cast(),
         }
     };
-    active.waits.clear();
+    active.waits.commits.clear();
+    active.waits.log.clear();
     ACTIVE.set(Some(active));
     Some(())
 }

@@ -156,13 +156,19 @@ fn write_all(fd: c_int, count: usize, write_from: impl Fn(usize) -> isize) -> is
     }
 }
 
-/// Waits for space if the write is vital.
+/// Waits for space if the write is vital. Records a write to the log, because one that blocks stops its
+/// session as a hung disk would.
 #[cfg_attr(preloaded, unsafe(no_mangle))]
 pub unsafe extern "C" fn write(fd: c_int, bytes: *const u8, count: usize) -> isize {
+    const STDERR: c_int = 2;
+    let log = crate::shared::active().filter(|_| fd == STDERR);
+    let slot = log.and_then(|it| it.waits.log.begin(sys::getpid() as usize, sys::now()));
     // SAFETY: this is the rest of the caller's buffer.
-    write_all(fd, count, |done| unsafe {
+    let written = write_all(fd, count, |done| unsafe {
         real::write(fd, bytes.add(done), count - done)
-    })
+    });
+    slot.inspect(|it| it.store(0, Relaxed));
+    written
 }
 
 /// Refuses growth, slows WAL down, or waits for space.

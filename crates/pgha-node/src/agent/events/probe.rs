@@ -43,7 +43,7 @@ impl Agent {
                 let oldest = self
                     .guard
                     .as_ref()
-                    .and_then(|it| it.board().oldest_commit_wait());
+                    .and_then(|it| it.board().oldest_wait(|it| &it.commits));
                 probe.waiting_commit = oldest.filter(|since| Some(*since) <= before);
                 self.filter_senders(&mut probe);
                 self.times.record_probe(&probe);
@@ -136,12 +136,21 @@ impl Agent {
     }
 
     pub(in crate::agent) fn tick_health(&mut self) {
-        let io = self
-            .disks
-            .as_ref()
-            .map(|disks| disks.poll(self.is_postgres_running()));
+        let disks = self.disks.as_ref();
+        let mut io = disks.map(|disks| disks.poll(self.is_postgres_running()));
         self.times
             .record_flush(io.as_ref().and_then(|it| it.flushed_in));
+        // Only a server that has answered is known to have cleared the waits of its predecessor.
+        let guard = self
+            .guard
+            .as_ref()
+            .filter(|_| self.local.run.probe.is_some());
+        let logging = guard.and_then(|it| it.board().oldest_wait(|it| &it.log));
+        if let (Some(io), Some(since)) = (&mut io, logging)
+            && io.pending.as_ref().is_none_or(|it| since < it.0)
+        {
+            io.pending = Some((since, "a write to PostgreSQL's log is hanging".to_owned()));
+        }
         let suspended = self.context.holder.suspended.load(Ordering::Acquire);
         let health = &mut self.local.health;
         health.tick(clock::now(), suspended, &io.unwrap_or_default());
