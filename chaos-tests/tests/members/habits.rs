@@ -82,7 +82,7 @@ async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
     );
     let (has_started, log) = pg_ctl(cluster, &primary, &["start", "-o", &options])?;
     assert!(!has_started && log.contains("use pgha-ctl start"), "{log}");
-    fs::remove_file(member.postgres_directory().join("pgsql_tmp.pgha"))?;
+    fs::remove_file(member.postgres_directory().join("pgsql_tmp.managed"))?;
     let (has_started, log) = pg_ctl(cluster, &primary, &["start", "-o", &options])?;
     assert!(has_started, "{log}");
     cluster.member_mut(&primary)?.start()?;

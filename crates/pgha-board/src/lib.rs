@@ -22,7 +22,7 @@ pub const VERSION: u32 = 2;
 
 /// A configuration file that prevents a start without the library. Backups and `pg_rewind` skip
 /// files with this prefix, so a restored copy starts as a plain server.
-pub const MANUAL_START_FILE: &str = "pgsql_tmp.pgha";
+pub const MANUAL_START_FILE: &str = "pgsql_tmp.managed";
 
 /// The memory that every PostgreSQL process reads. All zeros lets nothing pass.
 #[derive(Debug, Default)]
