@@ -107,6 +107,7 @@ impl Plan {
         }
         // Not world-readable: passwords may be added later.
         system::write(config, &self.config_text(), (0, gid), 0o640)?;
+        system::enable_service()?;
         // The downtime begins here.
         for cluster in &self.clusters_to_stop {
             cluster.stop()?;

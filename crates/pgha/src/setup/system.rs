@@ -81,9 +81,13 @@ pub(super) fn write(path: &Path, text: &str, owner: (u32, u32), mode: u32) -> an
     write().with_context(|| format!("could not write {}", path.display()))
 }
 
-/// Enables and starts the service. Returns its status text once the member is up.
+/// This makes systemd reload its units, which can take a second.
+pub(super) fn enable_service() -> anyhow::Result<()> {
+    shell(&format!("systemctl enable {SERVICE}"))
+}
+
+/// Starts the service. Returns its status text once the member is up.
 pub(super) fn start_service() -> anyhow::Result<String> {
-    shell(&format!("systemctl enable {SERVICE}"))?;
     // Restart, because it may be running with an earlier configuration.
     if shell(&format!("systemctl restart {SERVICE}")).is_err() {
         let log = Command::new("journalctl")
