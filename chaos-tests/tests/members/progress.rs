@@ -44,6 +44,55 @@ async fn a_primary_that_takes_no_new_connections_is_replaced() -> anyhow::Result
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for `primary_hang_ms`; `make members-long` runs it"]
+async fn a_primary_whose_log_blocks_is_replaced() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(3)
+        .initial("postgres.parameters.logging_collector", "on")
+        .initial("postgres.parameters.log_statement", "all");
+    let cluster = Cluster::start_with(options).await?;
+    cluster.wait_standbys(2).await?;
+    let load = start_load(cluster.read_write_except(&[])?, 30).await?;
+    let [primary, other, _] = primary_first(&cluster).await?;
+    process::signal_all(
+        &cluster.member(&primary)?.backends("logger"),
+        Signal::SIGSTOP,
+    );
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    until_prints(&cluster.ctl_of(&other)?, &["history"], &["log is hanging"]).await?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the periodic checks; `make members-long` runs it"]
+async fn a_member_without_descriptors_reports_no_false_facts() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3).await?;
+    let [primary, replica, _] = primary_first(&cluster).await?;
+    let ctl = cluster.ctl_of(&primary)?;
+    until_prints(&ctl, &["doctor"], &["no known problem prevents"]).await?;
+    // Nothing shows that the replica's periodic check has listed the files that it needs.
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    let pid = cluster.member(&replica)?.sidecar_pid()?.to_string();
+    let mut prlimit = cluster.account.command("prlimit", None);
+    process::run_ok(prlimit.args(["--pid", &pid, "--nofile=8:"]))?;
+    until_prints(&ctl, &["doctor"], &["could not compare this host's files"]).await?;
+    let printed = ctl.run(&["doctor"]).await?.stdout;
+    for claim in [
+        "lacks",
+        "outdated",
+        "no known problem prevents",
+        "would fail",
+        "cannot log in",
+        "new connections from",
+    ] {
+        ensure!(!printed.contains(claim), "{printed}");
+    }
+    cluster.finish();
+    Ok(())
+}
+
 const UNREACHABLE: &str = "new clients could not connect to its port";
 
 async fn replace_primary(

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::Duration;
 
+use nix::libc::{EADDRNOTAVAIL, EMFILE, ENFILE};
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -19,8 +20,8 @@ const REQUEST_CODE: [u8; 4] = *b"PGHT";
 /// A handover starts a backend, so it is not repeated for each test.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tests the read-write port at `address`. `None` if the name does not resolve, which says nothing about
-/// the host.
+/// Tests the read-write port at `address`. `None` if the name does not resolve, or this host lacks the
+/// descriptor or port for a connection, which says nothing about the other.
 pub async fn test_port(address: &str, limit: Duration) -> Option<Result<(), String>> {
     let resolved = Vec::from_iter(timeout(limit, lookup_host(address)).await.ok()?.ok()?);
     let test = async {
@@ -36,6 +37,9 @@ pub async fn test_port(address: &str, limit: Duration) -> Option<Result<(), Stri
     };
     Some(match timeout(limit, test).await {
         Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE | EADDRNOTAVAIL)) => {
+            return None;
+        }
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err("the connection was closed".to_owned())
         }

@@ -2,6 +2,7 @@
 //! pgha generates, including the certificate.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -87,7 +88,15 @@ impl LocalPostgres {
         let mut hasher = DefaultHasher::new();
         for file in files {
             let found = std::fs::metadata(&file).map(|found| (found.mode(), found.uid()));
-            (found.ok(), std::fs::read(&file).ok()).hash(&mut hasher);
+            let content = std::fs::read(&file).map_err(|error| error.kind());
+            // Any other error says nothing about the file.
+            if content
+                .as_ref()
+                .is_err_and(|it| !matches!(it, NotFound | PermissionDenied))
+            {
+                return self.cache.generated_hash.load(Ordering::Acquire);
+            }
+            (found.ok(), content.ok()).hash(&mut hasher);
         }
         // 0 stands for files that were not written yet.
         hasher.finish() | 1

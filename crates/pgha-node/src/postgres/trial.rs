@@ -128,7 +128,10 @@ impl LocalPostgres {
             }
             Err(error @ CheckError::CannotRun { .. }) => untried = Some(error.to_string()),
         }
-        if let Err(error) = Session::connect(&self.session_options(), LOGIN_TIMEOUT).await {
+        // What prevented the trial may prevent the login too.
+        if untried.is_none()
+            && let Err(error) = Session::connect(&self.session_options(), LOGIN_TIMEOUT).await
+        {
             found.push(format!("pgha cannot log in: {error}"));
         }
         (found, untried)
