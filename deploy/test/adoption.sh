@@ -94,8 +94,10 @@ set_up db1
 everything_works adoption
 
 say "a failover"
-on db1 'systemctl kill --signal=KILL pgha' 2>/dev/null || true
+# A sidecar that systemd restarts within the lease may continue as primary.
+on db1 'systemctl kill --signal=KILL pgha; systemctl stop pgha' 2>/dev/null
 on db2 'pgha-ctl wait primary --not db1 --timeout 120' >/dev/null
+on db1 'systemctl start pgha'
 everything_works failover
 
 say "a package upgrade"
