@@ -144,8 +144,9 @@ install db4 1
 on db4 'systemctl stop postgresql@15-main'
 typed db4 "$(sed -n '/sudo.* .*pgha-proxy$/{s/sudo //;s/--keep-sessions/& --replay/;p}' docs/connect.md)"
 soon on db4 'journalctl --unit pgha-proxy | grep -q "keeping sessions"'
-on db4 "PGPASSWORD=$password psql -h localhost -U postgres -qAt -v ON_ERROR_STOP=1 -c begin -c 'update t set i = i + 20' \
-    -c '\! touch /run/begun; until test -e /run/go; do sleep 0.2; done' -c commit -c 'select sum(i) from t'" >"$scratch/session" &
+on db4 "PGPASSWORD=$password psql -h localhost -U postgres -qAt -v ON_ERROR_STOP=1 -c begin -c 'select count(*) from t' \
+    -c '\! touch /run/begun; until test -e /run/go; do sleep 0.2; done' \
+    -c 'update t set i = i + 20' -c commit -c 'select sum(i) from t'" >"$scratch/session" &
 session=$!
 soon on db4 'test -e /run/begun'
 install db4 2
