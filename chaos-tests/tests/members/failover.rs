@@ -13,7 +13,7 @@ use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::helpers::{
     TIMEOUT, cut_replication, finish_converged, kill_primary, others, primary_first, set,
-    start_load, stop_and_check_load, until_converged, until_rows, until_value,
+    start_load, stop_and_check_load, until_converged, until_logged, until_rows, until_value,
 };
 
 /// As long as the targets in docs/performance.md and PostgreSQL's own timeouts require.
@@ -253,6 +253,32 @@ async fn a_primary_that_lets_no_client_log_in() -> anyhow::Result<()> {
 
     cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     until_value(&cluster.read_write(&primary)?, "SELECT n FROM kept", &42).await?;
+    cluster.finish();
+    Ok(())
+}
+
+/// Until its next restartpoint, only a new session can tell a standby's timeline.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_cannot_read_its_timeline_is_not_passed_over() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let [behind, primary, standby] = primary_first(&cluster).await?;
+    let switch = ["switchover", "--to", &primary, "--yes"];
+    cluster.ctl().run_ok(&switch).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    cluster.wait_standbys(2).await?;
+
+    let map = (cluster.member(&standby)?.postgres_directory()).join("global/pg_filenode.map");
+    std::fs::rename(&map, map.with_extension("away"))?;
+    cluster.member_mut(&behind)?.kill(Component::Node)?;
+    let port = cluster.read_write(&primary)?;
+    port.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
+    cluster.member_mut(&behind)?.start()?;
+    until_logged(cluster.member(&standby)?, "could not read the timeline").await?;
+
+    std::fs::rename(map.with_extension("away"), &map)?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    until_value(&cluster.read_write(&standby)?, "SELECT n FROM kept", &42).await?;
     cluster.finish();
     Ok(())
 }

@@ -52,14 +52,14 @@ impl IdentifyCache {
 impl Session {
     /// Returns the standby's timeline. Timeline ids only grow along a history, so it is the highest
     /// of: the receiver's, the one seen earlier in this run, the one replay has reached, and the
-    /// control file's.
+    /// control file's. Without an answer about replay, it is only a lower bound.
     pub(super) async fn standby_timeline(
         &mut self,
         at: StandbyProgress,
         receiver: Option<TimelineId>,
         control: TimelineId,
         limit: Duration,
-    ) -> TimelineId {
+    ) -> (TimelineId, Option<SessionError>) {
         let before = self.timeline;
         let known = match before.at.run == at.run {
             true => control.max(before.timeline),
@@ -72,14 +72,11 @@ impl Session {
                 Ok(replayed) => known.max(replayed),
                 // There may be no free WAL sender. The result is not remembered, so the next probe
                 // asks again.
-                Err(error) => {
-                    tracing::debug!(%error, "could not query the standby's timeline");
-                    return known;
-                }
+                Err(error) => return (known, Some(error)),
             },
         };
         self.timeline = CachedTimeline { at, timeline };
-        timeline
+        (timeline, None)
     }
 
     async fn replayed_timeline(

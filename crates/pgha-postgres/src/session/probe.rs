@@ -18,6 +18,8 @@ pub struct Probe {
     /// The timeline of the end of its WAL. The control file would not do: it shows the old
     /// timeline for more than a second after a promotion.
     pub timeline: TimelineId,
+    /// Standby: why its timeline could not be read. It may then be later than `timeline`.
+    pub timeline_error: Option<String>,
     /// Primary: flushed to disk up to here.
     pub flush: Option<Lsn>,
     /// Primary: inserted into the WAL buffers up to here.
@@ -186,8 +188,10 @@ impl Session {
                     replay: probe.replay,
                 };
                 let received = probe.receiver.as_ref().map(|receiver| receiver.timeline);
-                self.standby_timeline(at, received, control_timeline(base)?, limit)
-                    .await
+                let control = control_timeline(base)?;
+                let (timeline, error) = self.standby_timeline(at, received, control, limit).await;
+                probe.timeline_error = error.map(|it| it.to_string());
+                timeline
             }
         };
         self.resolve_database_names(&mut probe.slots, limit).await;
@@ -263,6 +267,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
     Ok(Probe {
         in_recovery: row.flag("in_recovery"),
         timeline: TimelineId(0),
+        timeline_error: None,
         flush: row.optional("flush_lsn")?,
         insert: insert
             .map(|lsn| without_page_header(row, lsn))

@@ -115,6 +115,13 @@ async fn read_position(
     let catch_up = clock::now() + CATCH_UP_TIMEOUT;
     let (timeline, end, unreplayed) = loop {
         let probe = session.probe(STATEMENT_TIMEOUT).await?;
+        // With an earlier timeline than its own, the WAL would count as diverged, and an election
+        // would pass over the commits in it (P2).
+        if let Some(error) = &probe.timeline_error
+            && blocking_io(|| timeline::newest_history(data_dir))? > Some(probe.timeline)
+        {
+            bail!("could not read the timeline of the WAL: {error}");
+        }
         let replayed = probe.replay.unwrap_or_default();
         let all_read = probe.startup_wait.as_deref() == Some("RecoveryRetrieveRetryInterval");
         let now = clock::now();
