@@ -177,7 +177,7 @@ impl Marker {
             return Ok(());
         };
         let deadline = Instant::now() + limit;
-        while process.is_alive() {
+        while process.has_live_group() {
             if killpg(Pid::from_raw(process.pid), Signal::SIGKILL) == Err(Errno::ESRCH) {
                 return Ok(());
             }
@@ -263,14 +263,22 @@ impl JobProcess {
     fn from_pid(pid: i32) -> Option<Self> {
         Some(Self {
             pid,
-            started_ticks: started_ticks(pid)?,
+            started_ticks: live_process(pid)?.started_ticks,
             boot_id: boot_id()?,
         })
     }
 
-    /// Whether the process is alive, and not a zombie that only waits for its parent.
-    fn is_alive(&self) -> bool {
-        Self::from_pid(self.pid).is_some_and(|now| now == *self)
+    /// Whether a process of the group is alive. A child can outlive the leader, as the WAL streamer
+    /// of `pg_basebackup` does.
+    fn has_live_group(&self) -> bool {
+        let is_reused = Self::from_pid(self.pid).is_some_and(|now| now != *self);
+        if is_reused || boot_id().as_ref() != Some(&self.boot_id) {
+            return false;
+        }
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        entries
+            .filter_map(|entry| live_process(entry.file_name().to_str()?.parse().ok()?))
+            .any(|process| process.group == self.pid)
     }
 }
 
@@ -280,8 +288,13 @@ fn boot_id() -> Option<String> {
         .map(|id| id.trim().to_owned())
 }
 
-/// Returns the start time of a process, or `None` if it does not exist or has exited.
-fn started_ticks(pid: i32) -> Option<u64> {
+struct LiveProcess {
+    group: i32,
+    started_ticks: u64,
+}
+
+/// Returns `None` if the process does not exist, or is a zombie that only waits for its parent.
+fn live_process(pid: i32) -> Option<LiveProcess> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command name is in parentheses and may contain anything, including parentheses.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
@@ -289,8 +302,11 @@ fn started_ticks(pid: i32) -> Option<u64> {
     if matches!(state, "Z" | "X") {
         return None;
     }
-    // The state was field 3; field 22 is 18 further.
-    fields.nth(18)?.parse().ok()
+    // The state was field 3. These are fields 5 and 22.
+    Some(LiveProcess {
+        group: fields.nth(1)?.parse().ok()?,
+        started_ticks: fields.nth(16)?.parse().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -391,5 +407,27 @@ mod tests {
         marker.process.as_mut().unwrap().started_ticks -= 1;
         marker.kill_leftover(limit).await.unwrap();
         assert!(!child.wait().unwrap().success());
+    }
+
+    #[tokio::test]
+    async fn kills_a_child_that_outlives_the_job_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let sleep = |group| {
+            Command::new("sleep")
+                .arg("600")
+                .process_group(group)
+                .spawn()
+        };
+        let mut leader = sleep(0).unwrap();
+        let pid = i32::try_from(leader.id()).unwrap();
+        let mut child = sleep(pid).unwrap();
+        let mut guard = Marker::begin(dir.path(), JobKind::Clone, Epoch(1)).unwrap();
+        guard.record_process(pid).unwrap();
+        leader.kill().unwrap();
+        leader.wait().unwrap();
+
+        let marker = Marker::read(dir.path()).unwrap().unwrap();
+        marker.kill_leftover(Duration::from_secs(5)).await.unwrap();
+        assert!(child.try_wait().unwrap().is_some());
     }
 }
