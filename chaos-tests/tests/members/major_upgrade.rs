@@ -438,6 +438,17 @@ async fn unreplicable_data_is_upgraded_in_place() -> anyhow::Result<()> {
                 .all(|it| refused.stderr.contains(it)),
         "{refused:?}"
     );
+    port.run("SELECT pg_replication_origin_create('pgl_shop')")
+        .await?;
+    expect(
+        &ctl,
+        &["--to", "15", "--in-place"],
+        1,
+        &["origins pgl_shop"],
+    )
+    .await?;
+    port.run("SELECT pg_replication_origin_drop('pgl_shop')")
+        .await?;
     let report = [
         "plans: 0 of the",
         "indexes: 0 of 1 are corrupt",

@@ -29,11 +29,19 @@ pub(crate) enum Prevents {
 /// A query that returns object names, and the message template for them.
 type Check = (&'static str, &'static str);
 
-const SERVER_CHECKS: [(Check, Prevents); 4] = [
+const SERVER_CHECKS: [(Check, Prevents); 5] = [
     (
         (
             "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade') OR subenabled",
             "the subscriptions {} would lose their replication position: drop them and re-create them afterwards",
+        ),
+        Prevents::Both,
+    ),
+    (
+        (
+            "SELECT roname FROM pg_replication_origin WHERE roname !~ '^(pg|pgha)_'",
+            "the replication origins {} would be lost, and with them the position of a subscriber such as \
+             pglogical: drop its subscriptions and re-create them afterwards, or run pg_replication_origin_drop()",
         ),
         Prevents::Both,
     ),
