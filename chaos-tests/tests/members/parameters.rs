@@ -69,6 +69,18 @@ async fn local_parameters_load_libraries_archive_and_take_precedence() -> anyhow
     let line = line.expect("a line about the member");
     assert!(line.contains("work_mem=7MB"), "{line}");
     assert!(line.contains("archive_command=<redacted>"), "{line}");
+
+    set(
+        &cluster,
+        &["postgres.parameters.auto_explain.log_format=jsn"],
+    )
+    .await?;
+    until_prints(
+        &cluster.ctl(),
+        &["doctor"],
+        &["auto_explain.log_format = jsn"],
+    )
+    .await?;
     cluster.finish();
     Ok(())
 }

@@ -193,7 +193,8 @@ impl Agent {
             // Other tasks must not wait for the exclusive session during the pause.
             drop(exclusive);
             match outcome {
-                Ok(pending) => {
+                Ok((pending, rejected)) => {
+                    context.node.findings.warn("parameters", rejected);
                     context.node.findings.attempted(RELOAD, None::<String>);
                     drop(reloading);
                     let _ = events.send(Event::Reloaded(pending));

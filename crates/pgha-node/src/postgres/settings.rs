@@ -271,8 +271,11 @@ impl ExclusiveSession {
     }
 
     /// Applies the managed settings to the running PostgreSQL. Returns the parameters that wait for
-    /// a restart.
-    pub async fn reload(&mut self) -> anyhow::Result<BTreeMap<String, PendingValue>> {
+    /// a restart, and a finding for values that it rejects. Only a running server has loaded the
+    /// extensions that can check their parameters.
+    pub async fn reload(
+        &mut self,
+    ) -> anyhow::Result<(BTreeMap<String, PendingValue>, Option<Finding>)> {
         let server = Arc::clone(&self.server);
         self.session().await?;
         let database = self.receiver_database();
@@ -284,10 +287,18 @@ impl ExclusiveSession {
         let report = session
             .apply(&server.layout.data_dir, &settings, STATEMENT_TIMEOUT)
             .await?;
-        for name in &report.refused {
-            tracing::warn!(name, "PostgreSQL rejected the value of a parameter");
-        }
-        Ok(report.pending_restart)
+        let (texts, hints): (Vec<_>, Vec<_>) = (report.refused.iter())
+            .filter_map(|name| Some((name, settings.parameters.get(name)?)))
+            .map(|(name, value)| {
+                let text = format!("{name} = {}", redact::value(name, value));
+                (text, self.removal_hint(name, value))
+            })
+            .unzip();
+        let rejected = (!texts.is_empty()).then(|| Finding {
+            text: format!("PostgreSQL ignores invalid values: {}", texts.join(", ")),
+            hint: format!("correct them, or {}", hints.join(", ")),
+        });
+        Ok((report.pending_restart, rejected))
     }
 
     /// The parameters that wait for a restart. If a standby runs with higher values than
