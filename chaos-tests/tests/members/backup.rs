@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use pgha_harness::member::Member;
+use pgha_harness::scratch::SmallDisk;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, wait};
 
@@ -101,6 +102,38 @@ async fn a_witness_without_a_repository_lists_backups() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
+async fn a_lower_retention_makes_room_in_a_full_repository() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::new(1).initial("lease_ms", 4_000))?;
+    let repository = cluster.scratch.path().join("repository");
+    cluster.account.create_dir(&repository, 0o700)?;
+    let disk = SmallDisk::mount_tmpfs(&repository, 400)?;
+    cluster.account.chown(&repository)?;
+    enable_backups(&mut cluster.members[0], &path_string(&repository));
+    cluster.members[0].start()?;
+    until_logged(&cluster.members[0], "completed full backup").await?;
+    let (ctl, full) = (cluster.ctl(), ["backup", "now", "--kind", "full", "--yes"]);
+    for _ in 0..2 {
+        ctl.run_ok(&full).await?;
+    }
+    cluster.members[0].stop(TIMEOUT).await?;
+    cluster.members[0].set_flag("--backup-keep", "1");
+    cluster.members[0].start()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+
+    // Enough for the WAL of the backup, but not for its files.
+    let seen = nix::sys::statvfs::statvfs(&repository)?;
+    let used = (seen.blocks() - seen.blocks_free()) * seen.fragment_size();
+    disk.grow(u32::try_from(used >> 20)? + 3)?;
+    let failed = ctl.run(&full).await?;
+    ensure!(failed.stderr.contains("lower backup.keep"), "{failed:?}");
+    ctl.run_ok(&full).await?;
+    cluster.disks.push(("n1".to_owned(), disk));
     cluster.finish();
     Ok(())
 }

@@ -108,6 +108,12 @@ impl Pgbackrest {
         }
     }
 
+    /// Deletes a directory of the repository, with its contents.
+    pub async fn remove(&self, directory: &str, timeout: Duration) -> Result<(), Failure> {
+        let arguments = ["--recurse", "repo-rm", directory];
+        self.capture(&arguments, timeout).await.map(drop)
+    }
+
     /// Stores a file that is no WAL segment beside the timeline history files, replacing any of its name.
     pub async fn push(&self, file: &Path, timeout: Duration) -> Result<(), Failure> {
         let arguments = [

@@ -10,6 +10,8 @@ const CORRUPT: [i32; 2] = [26, 29];
 const CRYPTO: i32 = 95;
 /// pgBackRest's exit code for a file that should exist.
 const FILE_MISSING: i32 = 55;
+/// pgBackRest's exit code for a file that it cannot write.
+const FILE_WRITE: i32 = 64;
 
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +57,11 @@ impl Failure {
     /// Whether a file that a backup consists of is missing or corrupt.
     pub fn is_damaged_backup(&self) -> bool {
         self.is_corruption || self.code == Some(FILE_MISSING)
+    }
+
+    /// Whether the repository may be full. After a partial write, pgBackRest names a wrong cause.
+    pub fn may_lack_space(&self) -> bool {
+        self.code == Some(FILE_WRITE) || self.text.contains("No space left on device")
     }
 
     /// Whether another pgBackRest command is working on the same stanza.

@@ -18,4 +18,4 @@ pub use info::{Backup, CLOCK_SKEW_SECONDS, Kind, Stanza};
 pub use options::{Options, add as add_option, parse as parse_option, read_file};
 pub use repository::Repository;
 pub use schedule::{CronSchedule, Schedule};
-pub use target::Target;
+pub use target::{Target, is_label};

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime, civil};
 use pgha_core::Lsn;
 
@@ -21,8 +22,8 @@ pub enum Target {
     Name(String),
 }
 
-const EXPECTED: &str = "expected latest, a time such as 2026-12-24 18:00, an LSN such as \
-    1/5A000028, a backup label, or a restore point name";
+const EXPECTED: &str = "expected latest, a time such as 2026-12-24 18:00 or \
+    2026-12-24 18:00+01 (the only zone name is UTC), an LSN such as 1/5A000028, a backup label, or a restore point name";
 /// Maximum length of a restore point's name (`MAXFNAMELEN`).
 const NAME_BYTES_MAX: usize = 63;
 
@@ -74,7 +75,7 @@ impl Target {
 
 /// Whether this is a pgBackRest backup label: `20261224-010000F`, optionally followed by
 /// `_20261225-010000I`.
-fn is_label(text: &str) -> bool {
+pub fn is_label(text: &str) -> bool {
     let stamp = |part: &str, kinds: &[char]| {
         let part = part.strip_suffix(kinds).unwrap_or_default();
         let digits = part
@@ -91,6 +92,10 @@ fn is_label(text: &str) -> bool {
 /// Parses a time with an offset, or in the host's time zone. A bare time of day means its latest
 /// occurrence.
 fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
+    // As PostgreSQL's log prints it. Other abbreviations are ambiguous.
+    if let Some(text) = text.strip_suffix(" UTC") {
+        return parse_time(text, &now.with_time_zone(TimeZone::UTC));
+    }
     let with_offset: Option<Timestamp> = text.parse().ok();
     let local = |at: civil::DateTime| {
         Some(
@@ -131,7 +136,7 @@ mod tests {
         for text in ["latest", "1/5A000028", "before_release"] {
             assert_eq!(target(text).expect(text).to_string(), text);
         }
-        for text in ["", "2026-13-24", "a'b", "a\nb"] {
+        for text in ["", "2026-13-24", "2026-12-24 18:00 IST", "a'b", "a\nb"] {
             assert_eq!(target(text), Err(EXPECTED.to_owned()), "{text:?}");
         }
     }
@@ -143,6 +148,7 @@ mod tests {
             ("2026-12-24T18:00:00Z", "2026-12-24T18:00:00Z"),
             ("2026-12-24 19:00:00.5+01", "2026-12-24T18:00:00.5Z"),
             ("2026-12-24 18:00", "2026-12-24T17:00:00Z"),
+            ("2026-12-24 18:00:00.123 UTC", "2026-12-24T18:00:00.123Z"),
             ("18:00", "2026-12-24T17:00:00Z"),
             ("23:10", "2026-12-23T22:10:00Z"),
         ] {

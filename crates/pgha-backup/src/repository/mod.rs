@@ -13,5 +13,6 @@ mod released;
 pub(crate) mod remote;
 pub(crate) mod stored_settings;
 pub(crate) mod timeline;
+pub(crate) mod unfinished;
 pub(crate) mod wal;
 pub(crate) mod windows;

@@ -18,7 +18,7 @@ use crate::conf::conf;
 use crate::repository::archive::Archive;
 use crate::repository::owner_file::{FILE, OwnerRecord};
 use crate::repository::ownership::{update_record, wait_until_archiving};
-use crate::repository::{foreign_backups, windows};
+use crate::repository::{foreign_backups, unfinished, windows};
 use crate::requests::run_on;
 use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now};
 
@@ -213,7 +213,17 @@ async fn run_local_backup(
                 }
             }
         });
-    ran.await?;
+    match ran.await {
+        Err(why) if why.may_lack_space() => {
+            if let Err(why) = make_room(node, backups).await {
+                tracing::warn!("could not make room in the repository: {why:#}");
+            }
+            bail!(
+                "{why} (if the repository is full, add space or lower backup.keep, and try again)"
+            );
+        }
+        ran => ran?,
+    }
     let seconds = began.elapsed().as_secs();
     // Without an earlier backup, pgBackRest takes a full one whatever was requested.
     let kind = if label.ends_with('F') {
@@ -226,6 +236,13 @@ async fn run_local_backup(
         bail!("{text}, but could not expire older backups: {why:#}");
     }
     Ok(text)
+}
+
+/// Backups expire after a backup, which never completes in a full repository.
+async fn make_room(node: &Node, backups: &Backups) -> Result<()> {
+    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    unfinished::remove(&backups.tool, &stanza).await?;
+    expire(node, backups).await
 }
 
 /// Applies the retention policy, unless that could remove the last intact backup.
