@@ -115,16 +115,17 @@ async fn a_lower_retention_makes_room_in_a_full_repository() -> anyhow::Result<(
     let disk = SmallDisk::mount_tmpfs(&repository, 400)?;
     cluster.account.chown(&repository)?;
     enable_backups(&mut cluster.members[0], &path_string(&repository));
+    let file = cluster.scratch.path().join("pgha.yml");
+    std::fs::write(&file, "backup.keep: 4")?;
+    cluster.members[0].set_flag("--config", &path_string(&file));
     cluster.members[0].start()?;
     until_logged(&cluster.members[0], "completed full backup").await?;
     let (ctl, full) = (cluster.ctl(), ["backup", "now", "--kind", "full", "--yes"]);
     for _ in 0..2 {
         ctl.run_ok(&full).await?;
     }
-    cluster.members[0].stop(TIMEOUT).await?;
-    cluster.members[0].set_flag("--backup-keep", "1");
-    cluster.members[0].start()?;
-    cluster.wait_healthy(TIMEOUT).await?;
+    std::fs::write(&file, "backup.keep: 1")?;
+    ctl.run_ok(&["reload", "--yes"]).await?;
 
     // Enough for the WAL of the backup, but not for its files.
     let seen = nix::sys::statvfs::statvfs(&repository)?;

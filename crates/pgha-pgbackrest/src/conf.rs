@@ -108,7 +108,7 @@ impl Conf {
     }
 
     fn text(&self) -> String {
-        let mut lines = Lines(String::from("# Written by pgha at each start.\n[global]\n"));
+        let mut lines = Lines(String::from("# Written by pgha.\n[global]\n"));
         // Defaults, which user options may override.
 
         let mut global = Options::from(

@@ -262,6 +262,8 @@ async fn expire(node: &Node, backups: &Backups) -> Result<()> {
     if is_worse || is_suspended || !conf.expires() {
         return Ok(());
     }
+    // A reload may have changed the retention.
+    conf.write()?;
     Ok(backups
         .tool
         .run("expire", &["--repo=1".to_owned()], |_| {})
