@@ -32,6 +32,13 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
     }
+    // Standbys that reconnect release the waiting commits, even if the primary stops right then.
+    if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Stopped)
+        && local.epochs.gate_open == Some(own.epoch)
+        && local.lease.holds(own.epoch)
+    {
+        own.at = own.at.max(unblocked_at);
+    }
     let observed = input.peers.values().filter_map(|it| observe(input, it));
     for seen in unreported(input, last).into_iter().chain(observed) {
         let is_kept = |known: LastWritable| {
@@ -58,7 +65,7 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
             if own.epoch == epoch
                 && own.basis == Basis::Stopped
                 && drain >= Some(own.at + LATE_AFTER)
-                && requested_at > Some(unblocked_at) =>
+                && requested_at.is_some() =>
         {
             return last;
         }

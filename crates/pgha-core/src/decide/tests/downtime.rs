@@ -117,8 +117,18 @@ fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
 
 #[test]
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
-    for is_commit_waiting in [true, false] {
+    for (is_commit_waiting, was_blocked) in [(true, false), (false, false), (true, true)] {
         let (mut scene, requested) = awaiting_logins();
+        if was_blocked {
+            // No decision falls between the standby's return and the stop.
+            scene.local.run.is_stop_delayed = false;
+            scene.local.epochs.last_writable = Some(LastWritable {
+                epoch: Epoch(1),
+                at: requested,
+                basis: Basis::Stopped,
+                downtime_ms: None,
+            });
+        }
         scene.local.wal.advanced_at = requested;
         let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
         scene.local.synchronous.record_start(set, true);
