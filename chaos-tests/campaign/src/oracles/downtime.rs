@@ -59,8 +59,11 @@ fn check_gap(
         let Some(reported) = change.downtime_ms.map(Duration::from_millis) else {
             // Only the new primary has the measurement until its next report has arrived.
             let unreported = Period::new(gap.from, gap.until + TOLERANCE);
-            let is_known =
-                is_planned && !journal.has_fault(|fault| fault.period.overlaps(unreported));
+            // A member that was replaced before its promotion has nothing to measure.
+            let is_promoted = change.entry.fork_lsn.is_some();
+            let is_known = is_planned
+                && is_promoted
+                && !journal.has_fault(|fault| fault.period.overlaps(unreported));
             ensure!(
                 !(is_known && evidence.has_operations),
                 "the switchover of epoch {epoch} has no downtime"
