@@ -16,6 +16,8 @@ const TRIES: usize = 16;
 pub struct Waits {
     /// Commits that wait for a standby.
     pub commits: WaitTable,
+    /// When one of them was last confirmed.
+    pub confirmed_at: AtomicU64,
     /// Writes to standard error, which leads to the log.
     pub log: WaitTable,
 }

@@ -149,11 +149,19 @@ impl LeaseBoard {
 
     /// When the oldest wait of a kind began. The waits of a server that has crashed stay until the next
     /// start.
-    #[allow(unsafe_code)]
     pub fn oldest_wait(&self, kind: fn(&Waits) -> &WaitTable) -> Option<Mono> {
+        kind(self.waits()).oldest().map(Mono::from_nanos)
+    }
+
+    /// When a commit last stopped waiting for standbys.
+    pub fn confirmed_at(&self) -> Mono {
+        Mono::from_nanos(self.waits().confirmed_at.load(Ordering::Relaxed))
+    }
+
+    #[allow(unsafe_code)]
+    fn waits(&self) -> &Waits {
         // SAFETY: as for `words`, and the offset is within the mapping.
-        let waits = unsafe { self.shared.words.byte_add(waits::OFFSET).cast().as_ref() };
-        kind(waits).oldest().map(Mono::from_nanos)
+        unsafe { self.shared.words.byte_add(waits::OFFSET).cast().as_ref() }
     }
 
     /// Sets the term of the port's read-write or read-only sessions. Callers take turns.

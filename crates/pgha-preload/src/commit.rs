@@ -85,7 +85,13 @@ fn set_committing(pg: &Postgres, is_committing: bool) {
 extern "C" fn on_transaction(event: c_int, _: usize) {
     const PRE_COMMIT: c_int = 5;
     const PRE_PREPARE: c_int = 7;
-    if let Some(Active { pg, .. }) = active() {
+    if let Some(Active {
+        pg, waits, shared, ..
+    }) = active()
+    {
+        if WAIT.get().is_some() && !shared.has_unconfirmed_commit.load(Relaxed) {
+            waits.confirmed_at.store(sys::now(), Relaxed);
+        }
         set_committing(pg, matches!(event, PRE_COMMIT | PRE_PREPARE));
     }
 }

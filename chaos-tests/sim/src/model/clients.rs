@@ -122,6 +122,9 @@ impl World {
             }
             return self.count("commit waits for a standby");
         }
+        if let Some(end) = end {
+            self.end_commit_wait(node, end);
+        }
         match self.verdict(node, Client::Writer { term }) {
             _ if resumed => self.observe(Observation::Acknowledged(&session)),
             Verdict::Pass => {

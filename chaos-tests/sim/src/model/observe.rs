@@ -6,7 +6,7 @@ use pgha_core::decide::{
     report,
 };
 use pgha_core::report::SlotReport;
-use pgha_core::{ForkId, Mono};
+use pgha_core::{ForkId, Lsn, Mono};
 
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
@@ -204,11 +204,19 @@ impl World {
             if !self.is_commit_released(node, end) {
                 return Some(self.nodes[node].now(since));
             }
-            self.nodes[node]
-                .postgres
-                .as_mut()?
-                .waiting_commits
-                .pop_first();
+            self.end_commit_wait(node, end);
+        }
+    }
+
+    /// The library notes when a wait ends, and the sidecar reads that before each decision.
+    pub fn end_commit_wait(&mut self, node: usize, end: Lsn) {
+        let n = &mut self.nodes[node];
+        let now = n.now(self.now);
+        if let Some(postgres) = &mut n.postgres
+            && postgres.waiting_commits.remove(&end).is_some()
+            && let Some(sidecar) = &mut n.sidecar
+        {
+            sidecar.local.synchronous.confirmed_at = now;
         }
     }
 

@@ -42,6 +42,9 @@ impl Agent {
         let connections = self.context.stats.connections_now.load(Ordering::Relaxed);
         let proxies = &self.context.node.session_proxies;
         local.planned.has_proxy_sessions = proxies.have_sessions(connections, clock::now());
+        if let Some(guard) = &self.guard {
+            local.synchronous.confirmed_at = guard.board().confirmed_at();
+        }
         local.lease = self.lease.view();
         if local.lease.hold == Hold::Over {
             local.epochs.resigned = local.epochs.resigned.max(local.lease.epoch);

@@ -40,11 +40,6 @@ impl CommitWait {
         (!self.awaits_replay).then_some(self.since)
     }
 
-    /// Whether a commit waited for standbys at the last probe.
-    pub(super) const fn has_waiter(&self) -> bool {
-        self.oldest.is_some()
-    }
-
     /// Notes which commit waits, and up to where enough standbys have flushed.
     pub(super) fn record_waiter(&mut self, probe: &Probe, flushed: Option<Lsn>, limit: Duration) {
         self.oldest = probe

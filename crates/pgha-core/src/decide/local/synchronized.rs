@@ -54,8 +54,8 @@ pub struct Synchronized {
     slow_to_replay: BTreeSet<MemberName>,
     /// Whether commits complete.
     pub(in crate::decide) wait: CommitWait,
-    /// When enough standbys last reconnected to release the waiting commits.
-    pub(in crate::decide) unblocked_at: Mono,
+    /// When a commit last stopped waiting for standbys.
+    pub confirmed_at: Mono,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
     reconnecting: (BTreeSet<MemberName>, Mono),
     /// See [`crate::report::Standbys::synchronous_commit`].
@@ -163,13 +163,9 @@ impl Synchronized {
             self.record_override(probe.at);
         }
         let is_interrupted = lease.is_interrupted(probe.at);
-        let was_blocked = self.wait.has_waiter() && self.lacks_standbys();
         self.record_wait(probe, lease, latency);
         self.begun_at.get_or_insert(probe.received);
         self.record_progress(probe, is_interrupted);
-        if was_blocked && !self.lacks_standbys() {
-            self.unblocked_at = probe.at;
-        }
         self.recent_lsns.push_back((probe.at, probe.received));
         while let Some((at, _)) = self.recent_lsns.get(1)
             && probe.at.since(*at) >= STANDBY_LAG_MAX + latency
@@ -269,11 +265,6 @@ impl Synchronized {
             }
         }
         self.progress = probe.senders.iter().map(progress).collect();
-    }
-
-    fn lacks_standbys(&self) -> bool {
-        let set = self.newest();
-        self.progress.keys().filter(|name| set.lists(name)).count() < set.count()
     }
 
     /// Whether `standby` is connected and not stalled, however far behind it is.

@@ -17,7 +17,7 @@ const JITTER: Duration = Duration::from_millis(20);
 /// The next value of [`crate::decide::Epochs::last_writable`], which the caller stores after each decision.
 pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable> {
     let (local, mut last) = (input.local, input.local.epochs.last_writable);
-    let unblocked_at = local.synchronous.unblocked_at;
+    let confirmed_at = local.synchronous.confirmed_at;
     let requested_at = local.run.stopping.map(|(_, at)| at);
     let drain = local.planned.draining_since.or(requested_at);
     if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Serving)
@@ -26,18 +26,18 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
         let was_frozen = at.since(own.at) >= LATE_AFTER;
         // Clients that a pooler or proxy holds have waited since the last commit of the drain.
-        let committed_at = local.wal.advanced_at.max(unblocked_at);
+        let committed_at = local.wal.advanced_at.max(confirmed_at);
         let drained = drain.map(|since| since.max(committed_at));
         let at = drained.map_or(at, |drained| drained.min(at));
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
     }
-    // Standbys that reconnect release the waiting commits, even if the primary stops right then.
+    // A commit that has completed disproves an outage, even if no probe has followed it.
     if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Stopped)
         && local.epochs.gate_open == Some(own.epoch)
         && local.lease.holds(own.epoch)
     {
-        own.at = own.at.max(unblocked_at);
+        own.at = own.at.max(confirmed_at);
     }
     let observed = input.peers.values().filter_map(|it| observe(input, it));
     for seen in unreported(input, last).into_iter().chain(observed) {

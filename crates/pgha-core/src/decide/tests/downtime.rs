@@ -7,7 +7,6 @@ use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
 use crate::downtime::{Basis, LastWritable, SendTime};
-use crate::sync::{Method, SyncSet};
 use crate::{Epoch, Mono};
 
 #[test]
@@ -120,7 +119,7 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
     for (is_commit_waiting, was_blocked) in [(true, false), (false, false), (true, true)] {
         let (mut scene, requested) = awaiting_logins();
         if was_blocked {
-            // No decision falls between the standby's return and the stop.
+            // No decision falls between the commit and the stop.
             scene.local.run.is_stop_delayed = false;
             scene.local.epochs.last_writable = Some(LastWritable {
                 epoch: Epoch(1),
@@ -130,23 +129,9 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
             });
         }
         scene.local.wal.advanced_at = requested;
-        let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
-        scene.local.synchronous.record_start(set, true);
-        scene.local.record_probe(Probe {
-            at: NOW,
-            waiting_commit: is_commit_waiting.then_some(NOW),
-            ..Probe::default()
-        });
-        let returned = Sender {
-            standby: name(3),
-            priority: Some(1),
-            ..Sender::default()
-        };
-        scene.local.record_probe(Probe {
-            at: NOW,
-            senders: vec![returned],
-            ..Probe::default()
-        });
+        if is_commit_waiting {
+            scene.local.synchronous.confirmed_at = NOW;
+        }
         let expected = if is_commit_waiting { NOW } else { requested };
         assert_eq!(send_stop(&mut scene), Some(expected));
     }
