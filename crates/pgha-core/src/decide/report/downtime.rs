@@ -32,13 +32,6 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
     }
-    // A commit that has completed disproves an outage, even if no probe has followed it.
-    if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Stopped)
-        && local.epochs.gate_open == Some(own.epoch)
-        && local.lease.holds(own.epoch)
-    {
-        own.at = own.at.max(confirmed_at);
-    }
     let observed = input.peers.values().filter_map(|it| observe(input, it));
     for seen in unreported(input, last).into_iter().chain(observed) {
         let is_kept = |known: LastWritable| {
@@ -51,33 +44,35 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
             last = Some(seen);
         }
     }
-    let Some(epoch) = local
-        .epochs
-        .gate_open
-        .filter(|it| stopped_at(input, why, *it).is_none())
-    else {
+    let Some(epoch) = local.epochs.gate_open.filter(|it| local.lease.holds(*it)) else {
         return last;
     };
-    let downtime_ms = match last {
-        // A stopping primary admits no clients, and new WAL may be its own. So an outage from
-        // before the drain ends only if a standby releases commits.
-        Some(own)
-            if own.epoch == epoch
-                && own.basis == Basis::Stopped
-                && drain >= Some(own.at + LATE_AFTER)
-                && requested_at.is_some() =>
-        {
-            return last;
-        }
-        Some(own) if own.epoch == epoch => own.downtime_ms,
-        _ => measure(input, last, epoch).and_then(|it| it.as_millis().try_into().ok()),
-    };
-    Some(LastWritable {
+    let served = |last: Option<LastWritable>, at, basis| LastWritable {
         epoch,
-        at: input.now,
-        basis: Basis::Serving,
-        downtime_ms,
-    })
+        at,
+        basis,
+        downtime_ms: match last {
+            Some(own) if own.epoch == epoch => own.downtime_ms,
+            _ => measure(input, last, epoch).and_then(|it| it.as_millis().try_into().ok()),
+        },
+    };
+    // A commit that has completed is proof, even if no probe has followed it.
+    if (local.epochs.gate_opened_at).is_some_and(|at| at < confirmed_at)
+        && last.is_none_or(|it| (it.epoch, it.at) < (epoch, confirmed_at))
+    {
+        last = Some(served(last, confirmed_at, Basis::Stopped));
+    }
+    // A stopping primary admits no clients, and new WAL may be its own. So only such proof ends an
+    // outage from before the drain.
+    let is_earlier_outage = |own: LastWritable| {
+        own.epoch == epoch && own.basis == Basis::Stopped && drain >= Some(own.at + LATE_AFTER)
+    };
+    if stopped_at(input, why, epoch).is_some()
+        || requested_at.is_some() && last.is_some_and(is_earlier_outage)
+    {
+        return last;
+    }
+    Some(served(last, input.now, Basis::Serving))
 }
 
 /// Observers report only once the epoch has ended, because their time changes with each contact.

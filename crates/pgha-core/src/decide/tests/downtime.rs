@@ -116,23 +116,27 @@ fn wal_that_a_frozen_sidecar_notices_late_does_not_shorten_the_downtime() {
 
 #[test]
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
-    for (is_commit_waiting, was_blocked) in [(true, false), (false, false), (true, true)] {
+    for (is_confirmed, is_stop_delayed, known) in [
+        (true, true, None),
+        (false, true, None),
+        // No decision falls between the commit and the stop.
+        (true, false, Some(Epoch(1))),
+        (true, false, None),
+    ] {
         let (mut scene, requested) = awaiting_logins();
-        if was_blocked {
-            // No decision falls between the commit and the stop.
-            scene.local.run.is_stop_delayed = false;
-            scene.local.epochs.last_writable = Some(LastWritable {
-                epoch: Epoch(1),
-                at: requested,
-                basis: Basis::Stopped,
-                downtime_ms: None,
-            });
-        }
+        scene.local.run.is_stop_delayed = is_stop_delayed;
+        scene.local.epochs.gate_opened_at = Some(requested);
+        scene.local.epochs.last_writable = known.map(|epoch| LastWritable {
+            epoch,
+            at: requested,
+            basis: Basis::Stopped,
+            downtime_ms: None,
+        });
         scene.local.wal.advanced_at = requested;
-        if is_commit_waiting {
+        if is_confirmed {
             scene.local.synchronous.confirmed_at = NOW;
         }
-        let expected = if is_commit_waiting { NOW } else { requested };
+        let expected = if is_confirmed { NOW } else { requested };
         assert_eq!(send_stop(&mut scene), Some(expected));
     }
 }
