@@ -32,7 +32,7 @@ const LEFTOVERS: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname
      + (SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'pgha\\_upgrade%')";
 
 /// Returns the directory with a version's binaries. The members find the other versions beside it.
-fn bin_dir(test: &str, major: u32) -> Option<String> {
+pub(crate) fn bin_dir(test: &str, major: u32) -> Option<String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/postgres.sh");
     // Tests run as separate processes, and must not download the same version at once.
     let fetched = Command::new("flock")

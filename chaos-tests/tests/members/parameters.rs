@@ -1,6 +1,7 @@
 //! PostgreSQL parameters: in a member's local configuration, per member or role in the cluster's
 //! settings, and their automatic reversal.
 
+use pgha_harness::member::Component;
 use pgha_harness::startup_failure::StoppedReplica;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
@@ -9,6 +10,7 @@ use crate::helpers::{
     TIMEOUT, assert_prints, assert_settings_refused, others, primary_first, set, until_detail,
     until_prints, until_value,
 };
+use crate::major_upgrade::bin_dir;
 
 const FLAG: &str = "--pg-parameters";
 
@@ -81,6 +83,31 @@ async fn local_parameters_load_libraries_archive_and_take_precedence() -> anyhow
         &["auto_explain.log_format = jsn"],
     )
     .await?;
+    cluster.finish();
+    Ok(())
+}
+
+/// Recovery from a crash fails without the directory, and a boot empties `/run`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_missing_statistics_directory_is_created() -> anyhow::Result<()> {
+    let Some(binaries) = bin_dir("a_missing_statistics_directory_is_created", 14) else {
+        return Ok(());
+    };
+    let options = ClusterOptions::new(1).flag("--pg-bin-dir", &binaries);
+    let mut cluster = Cluster::start_with(options).await?;
+    let member = &mut cluster.members[0];
+    member.kill(Component::Node)?;
+    let conf = member.postgres_directory().join("postgresql.conf");
+    let line = "\nstats_temp_directory = '../14-main.pg_stat_tmp'\n";
+    std::fs::write(&conf, std::fs::read_to_string(&conf)? + line)?;
+    member.start()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert!(
+        cluster.members[0]
+            .directory
+            .join("14-main.pg_stat_tmp")
+            .is_dir()
+    );
     cluster.finish();
     Ok(())
 }

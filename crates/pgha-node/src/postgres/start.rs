@@ -14,7 +14,7 @@ use pgha_core::decide::{Data, Upstream};
 use pgha_core::{Epoch, TimelineId};
 use pgha_data::config::{
     ManagedSettings, PostgresCommand, StartError, StartOptions, UserParameters, changed_argument,
-    check_no_unfinished_job, is_started_by_pgha, postgres_command,
+    check_no_unfinished_job, is_started_by_pgha, postgres_command, setting_in_files,
 };
 use pgha_data::control::{ClusterState as ControlState, StandbyMinimums};
 use pgha_data::environment::postgres_environment;
@@ -29,7 +29,7 @@ use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
 use super::slot_copies::install_slot_copies;
-use super::{LocalPostgres, Worker};
+use super::{LocalPostgres, STATEMENT_TIMEOUT, Worker};
 
 /// A PostgreSQL that does not answer within this time is not taken over.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +49,23 @@ impl Worker {
         send_start: impl FnOnce(Start) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let _directory = self.directory().await?;
-        send_start(self.plan_start(role, recovery).await?)
+        let start = self.plan_start(role, recovery).await?;
+        self.create_statistics_directory().await;
+        send_start(start)
+    }
+
+    /// Before version 15, Debian puts it under `/run`, and `pg_ctlcluster` creates it after a boot.
+    async fn create_statistics_directory(&self) {
+        const NAME: &str = "stats_temp_directory";
+        let (installation, data_dir) =
+            (self.server().installation(), &self.server().layout.data_dir);
+        if installation.version.major < 15
+            && let Some(path) =
+                setting_in_files(&installation, data_dir, NAME, STATEMENT_TIMEOUT).await
+            && let Err(error) = tokio::fs::create_dir_all(data_dir.join(&path)).await
+        {
+            tracing::warn!(%error, path, "could not create {NAME}");
+        }
     }
 
     /// `pg_resetwal` records `wal_level = minimal`, with which no standby starts. A run in
