@@ -208,12 +208,14 @@ impl World {
         }
     }
 
-    /// The library notes when a wait ends, and the sidecar reads that before each decision.
+    /// The library notes when a wait ends, and the sidecar reads that before each decision. A shutdown
+    /// ends the waits unconfirmed.
     pub fn end_commit_wait(&mut self, node: usize, end: Lsn) {
         let n = &mut self.nodes[node];
         let now = n.now(self.now);
         if let Some(postgres) = &mut n.postgres
             && postgres.waiting_commits.remove(&end).is_some()
+            && postgres.stopping.is_none()
             && let Some(sidecar) = &mut n.sidecar
         {
             sidecar.local.synchronous.confirmed_at = now;
