@@ -17,8 +17,10 @@ use pgha_sim::shrink::shrink;
 const SEEDS: u64 = 2200;
 /// Takes 30 seconds on two cores.
 const LIVENESS_SEEDS: u64 = 600;
-/// The first seed of a range that reaches full coverage.
+/// The first seed of a range that reaches full coverage with [`RARE_SEED`].
 const FIRST_SEED: u64 = 0;
+/// A later seed with an outcome that the range lacks: a promotion that makes no progress.
+const RARE_SEED: u64 = 2975;
 /// The minimum number of eventful runs.
 const EVENTFUL_MIN: u64 = 450;
 /// How many of the runs whose faults are harmless to the primary (one in 30) are checked in detail.
@@ -62,9 +64,10 @@ fn failures(summary: &Summary) -> String {
 
 #[test]
 fn every_invariant_holds_and_every_cluster_recovers() {
-    let summary = run_many(FIRST_SEED, SEEDS, threads(), &Options::default(), 5);
+    let mut summary = run_many(FIRST_SEED, SEEDS, threads(), &Options::default(), 5);
+    summary.add(run_with(RARE_SEED, &Options::default()));
     assert!(summary.failures.is_empty(), "{}", failures(&summary));
-    assert_eq!(summary.runs, SEEDS);
+    assert_eq!(summary.runs, SEEDS + 1);
     print_uncaptured(&table(&summary));
     let eventful = summary.counts.get(EVENTFUL).copied().unwrap_or(0);
     assert!(eventful >= EVENTFUL_MIN, "only {eventful} {EVENTFUL}");
