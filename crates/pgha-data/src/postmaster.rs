@@ -106,7 +106,8 @@ fn pid_in_lock_file(file: &Path, data_dir: &Path) -> Option<u32> {
     (real(&directory)? == real(data_dir)?).then_some(pid)
 }
 
-fn is_postmaster(pid: u32, data_dir: &Path) -> bool {
+/// Whether the process runs PostgreSQL on the data directory.
+pub fn is_postmaster(pid: u32, data_dir: &Path) -> bool {
     let link = |name: &str| fs::read_link(format!("/proc/{pid}/{name}")).ok();
     let program = link("exe").and_then(|exe| Some(exe.file_name()?.to_string_lossy().into_owned()));
     // After an upgrade the kernel appends ` (deleted)`.

@@ -19,7 +19,7 @@ use pgha_data::config::{
 use pgha_data::control::{ClusterState as ControlState, StandbyMinimums};
 use pgha_data::environment::postgres_environment;
 use pgha_data::files::blocking_io;
-use pgha_data::postmaster::{remove_corrupt_lock_files, running_postmaster};
+use pgha_data::postmaster::{is_postmaster, remove_corrupt_lock_files, running_postmaster};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
     ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby,
@@ -227,7 +227,8 @@ impl LocalPostgres {
         tracing::error!(pid, "stopping a PostgreSQL server that pgha did not start");
         kill(Pid::from_raw(pid.cast_signed()), Signal::SIGQUIT)?;
         let until = clock::now() + FOREIGN_STOP_TIMEOUT;
-        while running_postmaster(data_dir) == Some(pid) {
+        // It removes `postmaster.pid` before it exits.
+        while is_postmaster(pid, data_dir) {
             ensure!(
                 clock::now() < until,
                 "a PostgreSQL server that pgha did not start (PID {pid}) does not stop: kill it"
