@@ -236,6 +236,15 @@ async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyho
     };
     wait::until("the pooler", TIMEOUT, || pooler.run("SELECT 1")).await?;
 
+    // A reload replaces the server connections, which keep prepared statements.
+    pooler.run("PREPARE kept AS SELECT 1").await?;
+    pooler.run("EXECUTE kept").await?;
+    cluster.ctl().run_ok(&["reload"]).await?;
+    wait::until("a new server connection", TIMEOUT, || {
+        pooler.run("PREPARE kept AS SELECT 2")
+    })
+    .await?;
+
     let member = &mut cluster.members[0];
     member.kill(Component::Sidecar)?;
     member.flags = without_pooler;

@@ -81,6 +81,13 @@ impl PoolerConsole {
         self.set_pool_size(size).await
     }
 
+    /// Replaces each server connection once it is released, and with it its prepared statements.
+    pub(crate) async fn reconnect(&self, size: u32) -> Result<(), SessionError> {
+        self.drain_logins().await?;
+        self.query_with_timeout("RECONNECT").await?;
+        self.set_pool_size(size).await
+    }
+
     async fn set_pool_size(&self, size: u32) -> Result<(), SessionError> {
         let size = format!("SET default_pool_size = {size}");
         self.query_with_timeout(&size).await.map(drop)

@@ -183,6 +183,7 @@ impl Pooler {
         tracing::info!(listen = %self.files.listen, "the pooler for the {} port is running", self.port);
         self.report_config_errors(process);
         let mut ticker = tokio::time::interval(POLL_INTERVAL);
+        let mut reloads = self.reloads();
         loop {
             tokio::select! {
                 why = process.wait_for_exit() => bail!("{why}"),
@@ -192,6 +193,9 @@ impl Pooler {
                         process.take_config_errors();
                         console.reload(self.files.size).await?;
                         self.report_config_errors(process);
+                    }
+                    if std::mem::replace(&mut reloads, self.reloads()) != reloads {
+                        console.reconnect(self.files.size).await?;
                     }
                     self.report_load(&console, None).await?;
                 }
@@ -203,6 +207,12 @@ impl Pooler {
                 }
             }
         }
+    }
+
+    /// How often an operator has reloaded this member.
+    fn reloads(&self) -> u64 {
+        let joined = self.routing.node.joined();
+        joined.map_or(0, |it| it.published.borrow().reloads)
     }
 
     fn set_finding(&self, finding: Option<Finding>) {
