@@ -197,6 +197,8 @@ const HISTORY: &str = r#"CREATE EXTENSION unaccent;
     CREATE TABLE tag (id int PRIMARY KEY, kind regtype, path jsonpath); INSERT INTO tag VALUES (1, 'json', '(1).type()');
     CREATE VIEW targets AS SELECT attname, attstattarget FROM pg_attribute;
     GRANT EXECUTE ON FUNCTION pg_current_logfile() TO pg_monitor;
+    GRANT EXECUTE ON FUNCTION pg_start_backup, pg_is_in_backup TO pg_monitor;
+    REVOKE EXECUTE ON FUNCTION pg_start_backup, pg_is_in_backup FROM pg_monitor;
     CREATE TABLE p (k int PRIMARY KEY, v int) PARTITION BY LIST (k);
     CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); CREATE INDEX p_v ON ONLY p (v); DROP TABLE p1;
     CREATE TABLE r (id int NOT NULL); CREATE UNIQUE INDEX r_id ON r (id);

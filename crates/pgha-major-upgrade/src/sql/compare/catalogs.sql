@@ -4,7 +4,8 @@
 -- `expression`, `query` and `statement` hold deparsed SQL, which versions print differently. `context` says how to parse it again.
 --
 -- A query with a line `ALTERED` is for built-in objects, which differ between versions. It compares only those objects for which
--- that line's condition holds on the source.
+-- that line's condition holds on the source. The copy may lack an `optional` one, such as a function whose grants were revoked
+-- again because the new version has removed it.
 --
 -- The guard runs these queries with a snapshot from before a command. Most catalog functions ignore snapshots, so a property
 -- that ALTER can change has to be read from a column.
@@ -320,6 +321,8 @@ SELECT proowner::regrole AS owner, {granted coalesce(proacl, acldefault('f', pro
     prosecdef AS "SECURITY DEFINER", proleakproof AS "LEAKPROOF", proisstrict AS "STRICT", provolatile AS volatility,
     proparallel AS "PARALLEL", procost AS cost, prorows AS rows, proconfig AS settings,
     {hash CASE WHEN prolang <> (SELECT oid FROM pg_language WHERE lanname = 'internal') THEN prosrc END} AS source,
+    (SELECT proacl @> initial AND proacl <@ initial FROM coalesce((SELECT initprivs FROM pg_init_privs
+        WHERE (objoid, classoid, objsubid) = (o.oid, o.tableoid, 0)), acldefault('f', proowner)) AS initial) AS optional,
     'built-in ' || {identity} AS object
 FROM pg_proc o WHERE {builtin pronamespace} -- upgrade compare
 ALTERED {written o.xmin}

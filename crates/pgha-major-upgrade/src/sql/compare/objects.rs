@@ -14,6 +14,8 @@ pub(super) struct Object {
     /// Names and values, in the same order on both servers.
     pub(super) properties: Vec<(String, String)>,
     pub(super) definition: Option<Definition>,
+    /// The copy may lack it.
+    pub(super) is_optional: bool,
 }
 
 /// Deparsed SQL. Two servers may print the same definition differently.
@@ -91,6 +93,7 @@ pub(super) fn diff<'a>(source: &'a Objects, copy: &'a Objects) -> Diff<'a> {
     let mut diff = Diff::default();
     for name in source.keys().chain(copy.keys()).collect::<BTreeSet<_>>() {
         let change = match (source.get(name), copy.get(name)) {
+            (Some(one), None) if one.is_optional => continue,
             (_, None) => DifferenceKind::Missing,
             (None, _) => DifferenceKind::Extra,
             (Some(one), Some(other)) => {
@@ -166,6 +169,7 @@ mod tests {
             let object = Object {
                 properties: vec![("owner".to_owned(), (*owner).to_owned())],
                 definition: (!query.is_empty()).then_some(definition),
+                is_optional: false,
             };
             ((*name).to_owned(), object)
         };

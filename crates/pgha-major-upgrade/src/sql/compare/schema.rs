@@ -179,10 +179,13 @@ async fn objects(
 
 fn object(row: &Row) -> Object {
     let context = || row.text("context").unwrap_or_default().to_owned();
-    let mut object = Object::default();
+    let mut object = Object {
+        is_optional: row.flag("optional"),
+        ..Object::default()
+    };
     for (column, value) in row.fields() {
         let kind = match column {
-            "object" | "context" => continue,
+            "object" | "context" | "optional" => continue,
             "expression" => DefinitionKind::Expression(context()),
             "query" => DefinitionKind::Query,
             "statement" => DefinitionKind::Statement(context()),
