@@ -263,6 +263,12 @@ async fn inactive_slots_and_logs_do_not_fill_a_disk() -> anyhow::Result<()> {
     let lost = "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'forgotten'";
     until_value(&port, lost, "lost").await?;
     wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
+    wait::until("a warning", TIMEOUT, || async {
+        let text = cluster.ctl().run(&["doctor"]).await?.stdout;
+        anyhow::ensure!(text.contains("cannot continue: forgotten"), "{text}");
+        Ok(())
+    })
+    .await?;
 
     // Write 10 MB of log, while the limit is 2% of the disk. PostgreSQL may keep writing after the
     // sidecar has truncated it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::cgroup;
-use super::conf::{ConfEntry, parse_entry, parse_integer};
+use super::conf::{ConfEntry, parse_entry, parse_integer, parse_megabytes};
 use super::rejected_lines::each_line;
 
 /// The parameters that pgha tunes, with PostgreSQL's defaults.
@@ -57,8 +57,7 @@ impl Memory {
         let shm = megabytes(self.shm_bytes.unwrap_or(u64::MAX));
         let connections = max_connections.and_then(parse_integer);
         let connections = u64::from(connections.unwrap_or(DEFAULT_CONNECTIONS).max(1));
-        // A parallel VACUUM takes all of its size in `/dev/shm`, and a parallel hash join six times
-        // its size.
+        // Both leave room in `/dev/shm` for other statements.
         let maintenance = (memory / 16).min(shm / 4 * 3);
         let work = (memory / 4 / connections).min(shm / 16);
         [
@@ -68,6 +67,20 @@ impl Memory {
             work.min(WORK_MEM_MAX),
         ]
         .map(|megabytes| format!("{}MB", megabytes.max(1)))
+    }
+
+    /// Whether one parallel statement can overfill `/dev/shm` with this setting. A `VACUUM` takes
+    /// all of its size there, and a hash join six times its size.
+    pub fn exceeds_shm(self, name: &str, value: &str) -> bool {
+        let factor = match name {
+            "maintenance_work_mem" => 1.0,
+            "work_mem" => 6.0,
+            _ => return false,
+        };
+        let kilobytes = parse_integer(value).map(|it| f64::from(it) / 1024.0);
+        let shm = self.shm_bytes.and_then(|it| u32::try_from(it >> 20).ok());
+        (kilobytes.or_else(|| parse_megabytes(value)).zip(shm))
+            .is_some_and(|(size, shm)| size * factor > f64::from(shm))
     }
 }
 
@@ -115,6 +128,24 @@ mod tests {
                 shm_bytes: shm.map(|megabytes: u64| megabytes << 20),
             };
             assert_eq!(memory.tune(1, connections).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn large_sizes_exceed_the_shm_of_a_container() {
+        let memory = Memory {
+            bytes: 8 << 30,
+            is_limit: true,
+            shm_bytes: Some(64 << 20),
+        };
+        for (name, value, exceeds) in [
+            ("work_mem", "16MB", true),
+            ("work_mem", "8192", false),
+            ("maintenance_work_mem", "64MB", false),
+            ("maintenance_work_mem", "1GB", true),
+            ("shared_buffers", "1GB", false),
+        ] {
+            assert_eq!(memory.exceeds_shm(name, value), exceeds, "{name} {value}");
         }
     }
 

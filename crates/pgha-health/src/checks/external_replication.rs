@@ -16,11 +16,12 @@ use crate::sql::durability::{ConsumerSlot, ExternalReplication, Subscription};
 use crate::{HealthMonitor, sql};
 
 /// The names of the results of [`warnings`].
-const WARNINGS: [&str; 4] = [
+const WARNINGS: [&str; 5] = [
     "subscriptions",
     "logical consumers",
     "undeclared slots",
     "unused slots",
+    "lost slots",
 ];
 const DIVERGED_EVENT: &str = "logical_divergence";
 
@@ -113,13 +114,14 @@ fn warnings(
     state: &ClusterState,
     member: &MemberName,
     found: &ExternalReplication,
-) -> [Option<Finding>; 4] {
+) -> [Option<Finding>; 5] {
     let is_primary = opened_timeline(state, member).is_some();
     let is_replica = state.source.is_some() || state.primary().is_some_and(|it| it.node != *member);
     let is_synchronous = is_primary && state.sync_set().count() > 0;
     let can_fail_over = is_primary && state.data_members().count() > 1;
     let is_declared =
         |slot: &ConsumerSlot| matches!(state.settings.slots.get(&slot.name), Some(Some(_)));
+    let is_unmanaged = |slot: &ConsumerSlot| !is_declared(slot) && !Source::is_slot(&slot.name);
     let subscriptions = found.subscriptions.iter();
     [
         warning_about(
@@ -149,10 +151,15 @@ fn warnings(
         ),
         warning_about(
             slots(found, |slot| {
-                is_replica && slot.is_unused && !is_declared(slot) && !Source::is_slot(&slot.name)
+                is_replica && slot.is_unused && is_unmanaged(slot)
             }),
             "this replica retains WAL for slots without a consumer",
             "if no consumer will return, run `SELECT pg_drop_replication_slot('NAME')` on this member",
+        ),
+        warning_about(
+            slots(found, |slot| slot.is_lost && is_unmanaged(slot)),
+            "these slots are lost, so their consumers cannot continue",
+            "run `SELECT pg_drop_replication_slot('NAME')` on this member, and resynchronize the consumer",
         ),
     ]
 }

@@ -17,6 +17,8 @@ pub struct ConsumerSlot {
     pub is_logical: bool,
     /// It retains WAL, and neither a consumer nor slot synchronization advances it.
     pub is_unused: bool,
+    /// PostgreSQL has invalidated it.
+    pub is_lost: bool,
     /// Whether PostgreSQL synchronizes it to the replicas. `None` before version 17, where pgha
     /// copies declared slots.
     pub fails_over: Option<bool>,
@@ -56,7 +58,8 @@ pub async fn external_replication(
     let slots = format!(
         "SELECT slot_name, slot_type = 'logical' AS logical, restart_lsn IS NOT NULL AND NOT (active OR {synced}) AS unused, \
          {failover} AND current_setting('sync_replication_slots', true) = 'on' AS fails_over, \
-         {failover} AND current_setting('synchronized_standby_slots', true) ~ 'pgha_t' AS held_back \
+         {failover} AND current_setting('synchronized_standby_slots', true) ~ 'pgha_t' AS held_back, \
+         wal_status = 'lost' AS lost \
          FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^({OBJECT_NAME}|pg_[0-9]+_sync_)' ORDER BY 1"
     );
     let subscriptions = format!(
@@ -72,6 +75,7 @@ pub async fn external_replication(
             name: row.required("slot_name")?,
             is_logical: row.flag("logical"),
             is_unused: row.flag("unused"),
+            is_lost: row.flag("lost"),
             fails_over: (session.version().major >= 17).then(|| row.flag("fails_over")),
             is_held_back: row.flag("held_back"),
         });

@@ -93,6 +93,7 @@ struct DataDirState {
     unread_settings: Option<(PathBuf, Vec<String>)>,
     certificate_error: Option<String>,
     missing_host_files: Option<Finding>,
+    small_shm: Option<Finding>,
     altered: BTreeMap<String, String>,
     fitted: BTreeMap<String, String>,
     parameters: UserParameters,
@@ -130,6 +131,7 @@ impl DataDirState {
             certificate_error: (server.certificate_in_files(&parameters))
                 .and_then(|files| files.read_error()),
             missing_host_files: server.publish_host_files(),
+            small_shm: server.shm_warning(state),
             altered: alter_system_settings(data_dir),
             fitted,
             parameters,
@@ -173,6 +175,7 @@ impl TakeoverMonitor {
         self.report_manual_changes(data.unread_rules, data.altered);
         let findings = &self.monitor.node.findings;
         findings.warn("host files", data.missing_host_files);
+        findings.warn("shared memory", data.small_shm);
         findings.warn(
             "postgresql.conf",
             data.unread_settings.map(unread_settings_finding),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use pgha_core::ClusterState;
+use pgha_core::report::Finding;
 use pgha_core::settings::Sizes;
 use pgha_data::config::ALTERED_FILE;
 use pgha_data::config::memory_tuning::{DEFAULTS, Memory, set_in_files};
@@ -22,6 +23,24 @@ impl LocalPostgres {
         let sizes = self.sizes(state).sizes.into_iter();
         let fitted = sizes.filter_map(|size| Some((size.name, size.fits?)));
         fitted.collect()
+    }
+
+    /// Warns of a size that `/dev/shm` cannot hold.
+    pub fn shm_warning(&self, state: &ClusterState) -> Option<Finding> {
+        let memory = blocking_io(Memory::detect)?;
+        let mut sizes = self.sizes(state).sizes.into_iter();
+        let size = sizes.find(|size| memory.exceeds_shm(&size.name, &size.value))?;
+        Some(Finding {
+            text: format!(
+                "parallel statements can fail with `could not resize shared memory segment`: \
+                 /dev/shm has {} MB, which is too small for {} = {}",
+                memory.shm_bytes? >> 20,
+                size.name,
+                size.value
+            ),
+            hint: "enlarge /dev/shm, as with Docker's --shm-size, or lower the parameter"
+                .to_owned(),
+        })
     }
 
     /// The local PostgreSQL's memory settings and the source of each.
