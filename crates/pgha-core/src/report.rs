@@ -291,6 +291,11 @@ impl MemberReport {
         self.health.disk == DiskState::Hung
     }
 
+    /// Whether its disk was measured to work, and its logins do not fail.
+    pub fn is_known_to_work(&self) -> bool {
+        self.health.disk == DiskState::Working && !self.health.logins_fail
+    }
+
     /// Whether its sidecar will take part in the next election.
     pub const fn joins_elections(&self) -> bool {
         !self.shutting_down && !self.health.store_stalls

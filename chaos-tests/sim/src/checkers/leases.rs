@@ -239,7 +239,7 @@ impl Checkers {
     }
 
     /// Checks a proposal to revoke the epoch of `record` as expired. It is wrong if the node has
-    /// held its lease throughout, a quorum has just renewed it, and clients reach it.
+    /// held its lease throughout, a quorum has just renewed it, and it can serve clients.
     fn check_expired(&mut self, world: &World, record: &PrimaryRecord) {
         let Some(node) = world.index_of(&record.node) else {
             return;
@@ -257,7 +257,7 @@ impl Checkers {
         let gap = sidecar.holder.as_ref().and_then(|holder| holder.last_gap());
         let held_since = sidecar.held_since.max(gap.map(|gap| gap.ended)).zip(lease);
         let throughout = held_since.is_some_and(|(since, lease)| now > since + lease);
-        let serves = world.links.serves_clients(node);
+        let serves = world.links.serves_clients(node) && !n.data_disk_stalls;
         if renewed && throughout && serves && !world.profile.excessive_drift {
             self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }

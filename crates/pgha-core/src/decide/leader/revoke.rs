@@ -11,7 +11,7 @@ use crate::report::MemberReport;
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
 use crate::takeover::Replicas;
-use crate::{Mono, Reason, StartKind};
+use crate::{MemberName, Mono, Reason, StartKind};
 
 /// Whether the epoch has to end, and why.
 pub(super) fn revoke_cause(
@@ -66,8 +66,23 @@ pub(super) fn revoke_cause(
         StartKind::Restart => has_promotable_replica(input, reports, record),
         StartKind::Initial | StartKind::Reinstatement => false,
     };
-    let timeout = has_deadline.then(|| health::stall_timeout(record))?;
-    let since = input.since.phase.max(last_progress(input, reports, record));
+    // Renewals can pass where reports do not, and it takes a report to open.
+    let is_unheard = reports.fresh(&record.node).is_none()
+        && input.is_quorum(|name| {
+            let report = reports.fresh(name);
+            report.is_some_and(|it| it.links.silent.contains(&record.node))
+        });
+    let (timeout, since) = match has_deadline.then_some(is_unheard)? {
+        true => {
+            let heard = input.peers.get(&record.node).map(|it| it.at);
+            (input.local.health.timeout(), heard.unwrap_or_default())
+        }
+        false => (
+            health::stall_timeout(record),
+            last_progress(input, reports, record),
+        ),
+    };
+    let since = input.since.phase.max(since);
     let overdue = input.local.health.wait_start(since) + timeout;
     decision.wake(input.now, overdue);
     let why = format!(
@@ -78,19 +93,30 @@ pub(super) fn revoke_cause(
     (input.now >= overdue).then(|| (cause, vec![step("seen", 0)]))
 }
 
-/// Ends the lease of a primary that would step down if it heard the reports of a quorum. Its renewals
+/// Ends the lease of a primary that would step down if it heard the reports of the others. Its renewals
 /// are smaller than those, and may still get through.
 fn unaware_primary(
     input: &Input<'_>,
     reports: &Reports<'_>,
     record: &PrimaryRecord,
 ) -> Option<Cause> {
-    let impairment = Impairment::UnreachablePort;
-    let fails = |it: &&MemberReport| it.links.port_failure.is_some();
-    let reporters = Vec::from_iter(reports.all_fresh().filter(fails).map(|it| it.name.clone()));
-    let hears = |it: &MemberReport| reporters.iter().all(|name| !it.links.silent.contains(name));
-    let is_due = port::is_unreachable(input, reports.all_fresh())
-        && !reports.fresh(&record.node).is_some_and(hears)
+    let holder = reports.fresh(&record.node);
+    let is_unheard = |name: &MemberName| holder.is_none_or(|it| it.links.silent.contains(name));
+    let (impairment, reporters) = if holder.is_some_and(MemberReport::disk_hangs) {
+        let end = reports.flush_lsn(record.epoch);
+        let replicas = Replicas::new(input.state, record, reports.all_fresh(), end);
+        let working = replicas.successors().filter(|it| it.is_known_to_work());
+        (Impairment::HungDisk, Vec::from_iter(working))
+    } else if port::is_unreachable(input, reports.all_fresh()) {
+        let failing = reports
+            .all_fresh()
+            .filter(|it| it.links.port_failure.is_some());
+        (Impairment::UnreachablePort, Vec::from_iter(failing))
+    } else {
+        return None;
+    };
+    let reporters = Vec::from_iter(reporters.iter().map(|it| it.name.clone()));
+    let is_due = reporters.iter().any(is_unheard)
         && input.now >= input.since.phase + impairment.backoff(input.state, &record.node);
     let why = Some(impairment.cause().into());
     is_due.then_some(Cause::Expired { reporters, why })

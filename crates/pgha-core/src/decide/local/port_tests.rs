@@ -9,13 +9,15 @@ use crate::{ClusterState, Epoch, MemberName, Mono};
 /// for a lost SYN.
 pub const PORT_TEST_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The results since the primary's port last worked.
+/// The results since the primary's port last worked. They outlast its restart in place.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct PortTests {
     /// The first decision after this time begins the next test.
     due: Mono,
-    /// The epoch and its primary.
-    pub(in crate::decide) tested: Option<(Epoch, MemberName)>,
+    /// The epoch and the primary of the last test.
+    tested: Option<(Epoch, MemberName)>,
+    /// The epoch of the last failure.
+    pub(in crate::decide) failed_in: Epoch,
     /// The number of failures in a row. Unlike a duration, it does not grow while the host is paused.
     pub(in crate::decide) failures: u32,
     pub(in crate::decide) error: String,
@@ -32,14 +34,18 @@ impl PortTests {
         (state, me): (&ClusterState, &MemberName),
         now: Mono,
     ) -> Vec<MemberName> {
-        let primary = state.primary();
-        let tested = primary.map(|it| (it.epoch, it.node.clone()));
-        if tested != self.tested {
-            (self.tested, self.failures) = (tested, 0);
-        }
-        let Some(primary) = primary.filter(|_| is_wanted && now >= self.due) else {
+        let Some(primary) = state.primary() else {
             return Vec::new();
         };
+        if self.tested.as_ref().is_some_and(|it| it.1 != primary.node) {
+            self.failures = 0;
+        }
+        let is_retest =
+            self.failures > 0 && self.tested.as_ref().is_some_and(|it| it.0 != primary.epoch);
+        if !is_wanted || now < self.due && !is_retest {
+            return Vec::new();
+        }
+        self.tested = Some((primary.epoch, primary.node.clone()));
         // Aligned with the sidecar's other periodic work.
         let interval = PORT_TEST_INTERVAL.as_secs() * 1_000_000_000;
         self.due = Mono::from_nanos((now.as_nanos() / interval + 1) * interval);
@@ -58,7 +64,9 @@ impl PortTests {
         };
         match (name == *primary, result) {
             (true, Ok(())) => self.failures = 0,
-            (true, Err(error)) => (self.failures, self.error) = (self.failures + 1, error),
+            (true, Err(error)) => {
+                (self.failures, self.failed_in, self.error) = (self.failures + 1, epoch, error);
+            }
             (false, Ok(())) => drop(self.working.insert(name)),
             (false, Err(_)) => drop(self.working.remove(&name)),
         }

@@ -60,6 +60,8 @@ pub(super) fn watch(input: &Input<'_>, decision: &mut Decision) {
         Phase::Revoked(_) => state.source.is_none(),
         Phase::Empty | Phase::Bootstrap { .. } => false,
     };
+    // Without a Raft leader, this member's state may name the wrong primary.
+    let is_in_doubt = is_in_doubt || input.state.primary().is_some() && !input.raft.quorum;
     if is_in_doubt && input.is_quorum(|it| it == me || input.fresh(it).is_some()) {
         let names = state.data_members().map(|(name, _)| name);
         decision.tests_links = names.filter(|name| *name != me).cloned().collect();

@@ -92,10 +92,13 @@ fn due_stop(input: &Input<'_>, record: &PrimaryRecord, impairment: Impairment) -
 /// need not stream: a WAL sender may hang with the disk.
 fn has_working_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let is_measured = |report: &MemberReport| report.health.disk == DiskState::Working;
-    let works = |report: &MemberReport| is_measured(report) && !report.health.logins_fail;
     // This member may hear too few of the replicas to judge.
     let is_offered = |offer: &Offer| {
         offer.kind >= OfferKind::Ready && input.fresh(&offer.member).is_none_or(is_measured)
     };
-    input.replicas(record).successors().any(works) || input.offers().any(is_offered)
+    input
+        .replicas(record)
+        .successors()
+        .any(MemberReport::is_known_to_work)
+        || input.offers().any(is_offered)
 }

@@ -56,8 +56,9 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
             _ => measure(input, last, epoch).and_then(|it| it.as_millis().try_into().ok()),
         },
     };
-    // A commit that has completed is proof, even if no probe has followed it.
+    // A commit that has passed the gate is proof, even if no probe has followed it.
     if (local.epochs.gate_opened_at).is_some_and(|at| at < confirmed_at)
+        && (local.lease.deadlines).is_none_or(|it| confirmed_at < it.hold)
         && last.is_none_or(|it| (it.epoch, it.at) < (epoch, confirmed_at))
     {
         last = Some(served(last, confirmed_at, Basis::Stopped));

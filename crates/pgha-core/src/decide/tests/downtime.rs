@@ -142,6 +142,22 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
 }
 
 #[test]
+fn a_commit_that_the_gate_holds_ends_no_outage() {
+    let mut scene = super::primary::serving_with(Vec::new());
+    scene.local.epochs.gate_opened_at = Some(NOW - Duration::from_secs(20));
+    scene.local.synchronous.confirmed_at = NOW;
+    let millisecond = Duration::from_millis(1);
+    for (hold, expected) in [(NOW + millisecond, Some(NOW)), (NOW - millisecond, None)] {
+        let crate::lease::Hold::Held(deadlines) = &mut scene.local.lease.hold else {
+            panic!("not held")
+        };
+        deadlines.hold = hold;
+        scene.local.lease.deadlines = Some(*deadlines);
+        assert_eq!(scene.last_writable().map(|it| it.at), expected);
+    }
+}
+
+#[test]
 fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
     let mut scene = super::primary::serving_with(Vec::new());
     let gap = crate::lease::Gap {

@@ -232,3 +232,28 @@ fn a_member_with_a_large_replay_backlog_loses_a_tie() {
         assert_eq!(scene.elected().expect("one is").0, name(expected));
     }
 }
+
+#[test]
+fn bad_links_count_before_the_first_standby_has_confirmed() {
+    let mut scene = election();
+    let synchronous = scene.state.synchronous.as_mut().expect("it is on");
+    synchronous.is_guaranteed = false;
+    scene.set_reported_flush(1, 0x1000);
+    n3(&mut scene).grant = scene.own_report().grant;
+    n3(&mut scene).role = crate::report::Role::Replica;
+    assert_eq!(scene.elected().expect("one is").0, name(3));
+    let port = (name(3), Port::Postgres);
+    let n2 = scene.peers.get_mut(&name(2)).expect("heard");
+    n2.report.links.failing = [port.clone()].into();
+    scene.local.host.failed_connections.insert(port, NOW);
+    assert_eq!(scene.elected().expect("one is").0, name(1));
+}
+
+#[test]
+fn a_member_without_a_raft_leader_tests_its_links() {
+    let mut scene = cluster(SyncMode::Sync);
+    scene.receive(super::fixtures::serving_primary());
+    assert_eq!(scene.decide().tests_links, []);
+    (scene.raft.leads, scene.raft.quorum) = (false, false);
+    assert_eq!(scene.decide().tests_links, [name(2), name(3)]);
+}

@@ -1,12 +1,13 @@
 //! A primary to which new clients cannot connect (P22).
 
-use super::fixtures::{name, report_of};
+use super::fixtures::{at, expired, name, primary, report_of};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
-use crate::decide::{Action, PORT_TEST_INTERVAL};
+use crate::decide::{Action, Data, PORT_TEST_INTERVAL};
 use crate::impairment::Impairment;
 use crate::report::{Links, Offer, OfferKind, PortFailure};
-use crate::{Epoch, Level};
+use crate::settings::OnPrimaryCrash;
+use crate::{Epoch, Level, StartKind};
 
 /// The primary n2. Both others fail to connect to it, and n1 offers to take over.
 fn unreachable(change: impl Fn(u64, &mut Links)) -> Scene {
@@ -88,4 +89,50 @@ fn failures_count_only_in_a_row_and_while_the_lease_is_renewed() {
         [None, None, None, None, Some(false), Some(false), Some(true)]
     );
     assert_eq!(test(&mut scene, 1, true), None);
+}
+
+#[test]
+fn failures_outlast_a_restart_in_place_and_count_again_after_one_more() {
+    let mut scene = Scene::new();
+    let mut now = NOW;
+    let fail = |scene: &mut Scene, now| {
+        let (tests, epoch) = (&mut scene.local.host.port_tests, scene.state.epoch);
+        for member in tests.begin(true, (&scene.state, &name(1)), now) {
+            tests.record(epoch, member, Err(String::new()));
+        }
+        let failure = scene.own_report().links.port_failure;
+        failure.map(|it| (it.epoch, it.has_lasted))
+    };
+    for _ in 0..3 {
+        now = now + PORT_TEST_INTERVAL;
+        fail(&mut scene, now);
+    }
+    scene.revoke(expired());
+    assert_eq!(fail(&mut scene, now), Some((Epoch(1), false)));
+    scene.apply(primary(2, 2, StartKind::Restart, 1, 1, 0x1000));
+    assert_eq!(fail(&mut scene, now), Some((Epoch(2), true)));
+    scene.promote_n3(true);
+    assert_eq!(fail(&mut scene, now + PORT_TEST_INTERVAL), None);
+}
+
+#[test]
+fn a_primary_that_failed_the_tests_is_not_restarted_in_place() {
+    for (has_lasted, elected) in [(false, 2), (true, 3)] {
+        let mut scene = Scene::new();
+        scene.local.data = Data::Missing;
+        scene.state.settings.on_primary_crash = OnPrimaryCrash::Restart;
+        scene.revoke(expired());
+        for id in [2, 3] {
+            scene.receive_position(id, at(1, 0x1000, &[]), id == 2);
+        }
+        for peer in scene.peers.values_mut() {
+            peer.report.links.port_failure = Some(PortFailure {
+                epoch: Epoch(1),
+                has_lasted,
+                working: [name(3)].into(),
+                ..PortFailure::default()
+            });
+        }
+        assert_eq!(scene.elected().map(|it| it.0), Some(name(elected)));
+    }
 }

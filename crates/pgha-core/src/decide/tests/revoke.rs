@@ -8,6 +8,7 @@ use super::fixtures::{expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
 use crate::command::Revoke;
 use crate::decide::*;
+use crate::health::DiskState;
 use crate::journal::Cause;
 use crate::lease::Quorums;
 use crate::report::{MemberReport, MemberState, Role};
@@ -66,6 +67,38 @@ fn promoting(seconds: u64) -> Scene {
     scene.since.phase = NOW - Duration::from_secs(seconds);
     scene.receive(report_of(3));
     scene
+}
+
+#[test]
+fn a_promotion_that_no_quorum_hears_of_is_ended_like_a_hang() {
+    for (seconds, is_heard_by_n2, expected) in
+        [(9, false, false), (10, true, false), (10, false, true)]
+    {
+        let mut scene = promoting(seconds);
+        scene.peers.clear();
+        let mut n2 = report_of(2);
+        n2.links.silent.extend((!is_heard_by_n2).then(|| name(3)));
+        scene.receive(n2);
+        assert_eq!(is_revoked(&scene), expected, "{seconds} {is_heard_by_n2}");
+    }
+}
+
+#[test]
+fn a_primary_with_a_hung_disk_is_revoked_if_it_does_not_hear_its_successor() {
+    for is_heard in [true, false] {
+        let mut scene = Scene::new();
+        scene.local.data = Data::Missing;
+        let mut primary = super::fixtures::serving_primary();
+        primary.health.disk = DiskState::Hung;
+        primary.links.silent.extend((!is_heard).then(|| name(3)));
+        scene.receive(primary);
+        let mut successor = report_of(3);
+        successor.health.disk = DiskState::Working;
+        successor.reading = Some(crate::report::ReadStatus::Current);
+        scene.receive(successor);
+        let revokes = |it: &Action| matches!(it, Action::Propose(it) if it.revoke().is_some());
+        assert_eq!(scene.decide().actions.iter().any(revokes), !is_heard);
+    }
 }
 
 /// P10: however healthy the member seems, another one gets its turn.

@@ -2,6 +2,7 @@
 
 use super::election::Election;
 use crate::decide::leader::reports::Reports;
+use crate::decide::member::port;
 use crate::decide::timers::RECONNECT_MARGIN;
 use crate::impairment::Impairment;
 use crate::journal::Cause;
@@ -20,10 +21,14 @@ pub(super) fn reason(election: &Election<'_>, report: &MemberReport) -> Option<&
     let is_steady =
         contacts.any(|(_, it)| input.now >= it.since + RECONNECT_MARGIN + input.local.host.latency);
     let is_blamed = |ports| is_blamed(reports, name, ports);
-    let is_synchronous = input.state.guaranteed_sets().is_some();
+    let is_synchronous = input.state.synchronous.is_some();
+    let previous = election.revoked.previous.as_ref();
+    let has_failed_tests = previous.is_some_and(|it| {
+        it.node == *name && !port::alternatives(input, reports.all_fresh(), it.epoch).is_empty()
+    });
     if is_steady && !input.is_quorum(|it| links.is_mutual(it)) {
         Some("it is not in contact with a quorum")
-    } else if Impairment::UnreachablePort.count(input.state, name) > 0 {
+    } else if has_failed_tests || Impairment::UnreachablePort.count(input.state, name) > 0 {
         Some("new clients could not connect to its port")
     } else if is_synchronous && input.state.has_failed_to_commit(name) {
         Some("it could not commit as primary")
