@@ -64,6 +64,10 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     if pools.any(|pool| pool.paused.is_some()) {
         return Some("a pooler holds its clients".to_owned());
     }
+    let mut sidecars = world.nodes.iter().filter_map(|it| it.sidecar.as_ref());
+    if sidecars.any(|it| it.local.planned.shutting_down) {
+        return Some("a sidecar is about to exit".to_owned());
+    }
     let end = data.end();
     for (index, node) in world.nodes.iter().enumerate() {
         // A member that cannot be promoted still has to stream.

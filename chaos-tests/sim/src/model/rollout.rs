@@ -3,6 +3,7 @@
 
 use pgha_core::{Command, Level};
 
+use crate::faults::profile::Mode;
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
@@ -42,10 +43,15 @@ impl World {
             return;
         }
         let knows = self.nodes[node].supported_level;
+        // P22 holds only at the current level.
+        let oldest = match self.profile.mode {
+            Mode::Safety => self.truth.level,
+            Mode::Liveness | Mode::Links => self.truth.level.max(Level::KNOWN),
+        };
         let back = SUPPORTED.into_iter().rfind(|level| *level < knows);
         if self.healed.is_some() || self.chance(30) {
             self.install(node, NEWEST);
-        } else if let Some(back) = back.filter(|back| *back >= self.truth.level)
+        } else if let Some(back) = back.filter(|back| *back >= oldest)
             && self.chance(20)
         {
             self.install(node, back);
