@@ -75,6 +75,8 @@ async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     kill_primary(cluster, &primary).await?;
     let member = cluster.member(&primary)?;
+    // Unlike after a reboot, the killed postmaster may still exist as a zombie.
+    fs::remove_file(member.postgres_directory().join("postmaster.pid"))?;
     let options = format!(
         "-p {} -k {} -c logging_collector=off",
         member.addresses.postgres.port(),
