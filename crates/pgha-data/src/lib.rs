@@ -21,6 +21,7 @@ pub mod own_logs;
 pub mod pages;
 pub mod postmaster;
 pub mod private_postmaster;
+pub mod process_group;
 pub mod removal_watch;
 pub mod restored;
 mod scratch_dir;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use pgha_data::process_group::ProcessGroup;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -219,10 +220,19 @@ impl Pgbackrest {
         running.arg(format!("--stanza={}", self.stanza));
         running.args(arguments).arg(command);
         running.stdout(Stdio::piped()).stderr(Stdio::piped());
+        running.process_group(0);
         let mut running = running.spawn().map_err(|error| spawn_failure(&error))?;
         pgha_data::environment::reset_oom_score(running.id());
-        let mut errors = String::new();
-        if let Some(output) = running.stdout.take() {
+        // Its workers hold its lock and its output until they have finished their files.
+        let workers = running.id().map(|pid| ProcessGroup(pid.cast_signed()));
+        let (mut errors, stdout) = (String::new(), running.stdout.take());
+        let exit = async {
+            let status = running.wait().await;
+            drop(workers);
+            status
+        };
+        let read = async {
+            let Some(output) = stdout else { return };
             // pgBackRest may quote a corrupt file, so the output need not be UTF-8.
             let mut lines = BufReader::new(output).split(b'\n');
             while let Ok(Some(line)) = lines.next_segment().await {
@@ -235,7 +245,8 @@ impl Pgbackrest {
                     on_output(parse_log_line(&line));
                 }
             }
-        }
+        };
+        let (status, ()) = tokio::join!(exit, read);
         // Standard error only has errors about invalid options, printed before logging is set up.
         if let Some(output) = running.stderr.take() {
             let _ = output
@@ -243,10 +254,7 @@ impl Pgbackrest {
                 .read_to_string(&mut errors)
                 .await;
         }
-        let status = running
-            .wait()
-            .await
-            .map_err(|error| spawn_failure(&error))?;
+        let status = status.map_err(|error| spawn_failure(&error))?;
         match status.success() {
             true => Ok(()),
             false => Err(parse_failure(&errors, status.code())),
@@ -327,6 +335,40 @@ mod tests {
         let label = "new backup label = 20261223-101010F";
         let line = format!("P00   INFO: {label}");
         assert_eq!(parse_log_line(&line), ToolOutput::Line(label.to_owned()));
+    }
+
+    #[tokio::test]
+    async fn workers_do_not_outlive_a_canceled_command() {
+        let directory = tempfile::tempdir().unwrap();
+        let binary = directory.path().join("pgbackrest");
+        // Written by another process, as an inherited descriptor would make it busy.
+        let script = "printf '#!/bin/sh\\nsleep 60 & echo $!; wait' >\"$0\"; chmod +x \"$0\"";
+        let mut write = Command::new("/bin/sh");
+        write
+            .args(["-c", script])
+            .arg(&binary)
+            .status()
+            .await
+            .unwrap();
+        let tool = Pgbackrest {
+            former: None,
+            binary,
+            directory: "/conf".into(),
+            stanza: "main".to_owned(),
+        };
+        let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
+        let worker = tokio::select! {
+            ended = tool.run("backup", &[], |line| drop(sender.send(line))) => panic!("{ended:?}"),
+            Some(ToolOutput::Line(pid)) = lines.recv() => format!("/proc/{pid}/exe"),
+        };
+        let exits = async {
+            while Path::new(&worker).exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), exits)
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use pgha_data::files::At as _;
+use pgha_data::process_group::ProcessGroup;
 use pgha_data::{IGNORED_PID, Installation, MarkerGuard};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -133,23 +133,6 @@ pub(crate) async fn run(
     match status.success() {
         true => Ok(()),
         false => Err(classify(kind, status.to_string(), tail.text())),
-    }
-}
-
-/// The process group of a running job. Dropping this kills the group, also if the task itself is
-/// dropped.
-struct ProcessGroup(i32);
-
-impl ProcessGroup {
-    fn kill(&self) {
-        // This fails only if no process is left in the group.
-        let _ = killpg(Pid::from_raw(self.0), Signal::SIGKILL);
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
