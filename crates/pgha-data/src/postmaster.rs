@@ -52,6 +52,17 @@ pub fn running_postmaster(data_dir: &Path) -> Option<u32> {
         .filter(|pid| is_postmaster(*pid, data_dir))
 }
 
+/// Removes the record of the previous start, so that [`has_reached_data`] tells of the next one.
+pub fn forget_last_start(data_dir: &Path) -> Result<(), FileError> {
+    remove_durably(&data_dir.join("postmaster.opts")).map(drop)
+}
+
+/// Whether the last postmaster got as far as recovery. It records its options after it has set up its
+/// libraries, memory, log and sockets.
+pub fn has_reached_data(data_dir: &Path) -> bool {
+    data_dir.join("postmaster.opts").exists()
+}
+
 /// Whether PostgreSQL has not written `postmaster.pid` yet, or reports there that it is starting.
 pub fn is_starting(data_dir: &Path) -> bool {
     status(data_dir).is_none_or(|status| status == "starting")

@@ -19,7 +19,9 @@ use pgha_data::config::{
 use pgha_data::control::{ClusterState as ControlState, StandbyMinimums};
 use pgha_data::environment::postgres_environment;
 use pgha_data::files::blocking_io;
-use pgha_data::postmaster::{is_postmaster, remove_corrupt_lock_files, running_postmaster};
+use pgha_data::postmaster::{
+    forget_last_start, is_postmaster, remove_corrupt_lock_files, running_postmaster,
+};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
     ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby,
@@ -188,6 +190,7 @@ fn plan(
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
     remove_corrupt_lock_files(data_dir, &socket_lock)?;
+    forget_last_start(data_dir)?;
     if let Some(pid) = stale_postmaster_pid(data_dir, Some(&socket_lock)) {
         env.insert(IGNORED_PID.to_owned(), pid.to_string());
     }

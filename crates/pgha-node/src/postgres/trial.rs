@@ -11,6 +11,7 @@ use pgha_core::ClusterState;
 use pgha_core::report::RejectedParameter;
 use pgha_data::config::{CheckError, ManagedSettings, Trial, UserParameters, try_start};
 use pgha_data::files::blocking_io;
+use pgha_data::postmaster::has_reached_data;
 use pgha_data::{Layout, ScratchDir};
 use pgha_postgres::Session;
 
@@ -34,7 +35,7 @@ const NOT_READY_LOG_MARKER: &str = "FATAL:  the database system is ";
 /// The cause of a failed start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartDiagnosis {
-    /// The data is the cause: a trial start gets as far as reading it.
+    /// The data is the cause: the failed start and a trial both got as far as reading it.
     CausedByData,
     /// PostgreSQL fails for this reason before it reads its data.
     Prevented(String),
@@ -172,7 +173,11 @@ impl ExclusiveSession {
         let wanted = wanted.unwrap_or_else(|| self.settings.parameters.clone());
         let Err(CheckError::Refused(why)) = self.server.try_start(&wanted, Trial::InPlace).await
         else {
-            return StartDiagnosis::CausedByData;
+            // A trial differs from the real start, as in where it logs.
+            return blocking_io(|| match has_reached_data(&self.server.layout.data_dir) {
+                true => StartDiagnosis::CausedByData,
+                false => StartDiagnosis::Prevented(self.server.log_tail()),
+            });
         };
         let startable = self.find_startable(&wanted, Some(Trial::InPlace));
         match tokio::time::timeout(DIAGNOSIS_TIMEOUT, startable)
