@@ -313,6 +313,9 @@ fn recent_loss(
         .filter(|entry| is_recent(&entry.at, now))
         .filter(|entry| entry.lost_commits.is_some() || !entry.keeps_acknowledged_commits())
         .filter(|entry| entry.lost_commits != Some(0) && entry.completed_restore().is_none());
+    let is_unconfirmed = (costly.clone()).all(|it| it.is_synchronous)
+        && journal.iter().all(|it| it.local_commits.is_none());
+    let kind = if is_unconfirmed { "unconfirmed " } else { "" };
     let lost = costly.filter_map(|entry| Some((entry.lost?, entry.lost_commits)));
     let lost: Vec<_> = lost.collect();
     let bytes: u64 = lost.iter().map(|(range, _)| range.bytes()).sum();
@@ -322,7 +325,7 @@ fn recent_loss(
     let what = if commits == 1 { "commit" } else { "commits" };
     let commits = match commits {
         0 => "an unknown number of commits".to_owned(),
-        _ => format!("{least}{commits} {what}"),
+        _ => format!("{least}{commits} {kind}{what}"),
     };
     let text =
         format!("primary changes in the last 24 hours lost {commits} ({bytes} bytes of WAL)");
