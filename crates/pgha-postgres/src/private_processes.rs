@@ -1,5 +1,6 @@
 //! Stops the processes of a shadow instance or a clone, before their directory is changed.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -77,6 +78,12 @@ fn processes(directories: &[PathBuf]) -> Vec<(Pid, Signal)> {
     let found = entries.filter_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
         let name = fs::read_to_string(entry.path().join("comm")).ok()?;
+        // In another container, the same path is another directory.
+        let is_shared = |directory: &Path| {
+            let id = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+            let relative = directory.strip_prefix("/").unwrap_or(directory);
+            id(&entry.path().join("root").join(relative)) == id(directory)
+        };
         if name.trim() == "pgbackrest" {
             let command = fs::read_to_string(entry.path().join("cmdline")).ok()?;
             let path = command
@@ -84,15 +91,15 @@ fn processes(directories: &[PathBuf]) -> Vec<(Pid, Signal)> {
                 .find_map(|it| it.strip_prefix("--pg1-path="))?;
             return directories
                 .iter()
-                .any(|it| it == Path::new(path))
+                .any(|it| it == Path::new(path) && is_shared(it))
                 .then_some((pid, Signal::SIGKILL));
         }
         let at = fs::read_link(entry.path().join("cwd")).ok()?;
         directories.iter().find(|directory| {
             at.starts_with(directory.canonicalize().as_ref().unwrap_or(directory))
+                && is_shared(directory)
         })?;
         // An operator's shell may be there too.
-
         let is_meant = ["postgres", "pg_", "initdb", "vacuumdb"]
             .iter()
             .any(|start| name.starts_with(start));
