@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::helpers::{
     TIMEOUT, assert_settings_refused, kill_primary, others, path_string, primary_first, third,
-    until_detail, until_member, until_prints, until_rows, until_value,
+    until_detail, until_logged, until_member, until_prints, until_rows, until_value,
 };
 
 /// A hot standby refuses every query of a serializable session; the replication role's password
@@ -47,7 +47,7 @@ async fn rules_for_all_roles_keep_no_replica_out() -> anyhow::Result<()> {
 
 /// PostgreSQL does not start without the key, and a re-clone would not help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
+async fn a_lost_key_or_log_causes_no_reclone() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;
     let [_, replica] = primary_first(&cluster).await?;
     let key = cluster.certificate.clone().context("TLS")?.key;
@@ -76,6 +76,23 @@ async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
     cluster.ctl().run_ok(&["reload", &replica]).await?;
     until_value(&cluster.direct(&replica)?, "SHOW ssl", "on").await?;
     until_member(&cluster, &replica, "is well", |it| it.detail.is_none()).await?;
+
+    // A trial start passes, because it has no log file.
+    let logs = cluster.scratch.path().join("logs of root");
+    fs::create_dir(&logs)?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
+    let settings = format!(
+        "logging_collector = on\nlog_directory = '{}'\n",
+        logs.display()
+    );
+    fs::write(data.join("postgresql.auto.conf"), settings)?;
+    fs::set_permissions(&logs, fs::Permissions::from_mode(0o555))?;
+    cluster.member_mut(&replica)?.start()?;
+    until_logged(cluster.member(&replica)?, "unrelated to its data").await?;
+    until_detail(&cluster, &replica, &["could not open log file"]).await?;
+    fs::set_permissions(&logs, fs::Permissions::from_mode(0o777))?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_eq!(data.metadata()?.ino(), before, "the data was copied anew");
 
     let certificate = cluster.certificate.clone().context("TLS")?.certificate;
     let mut ended = Command::new("openssl");
@@ -214,6 +231,25 @@ async fn tablespaces_survive_missing_directories_clone_and_rewind() -> anyhow::R
     cluster.ctl().run_ok(&["reinit", &third, "--yes"]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     until_rows(&cluster, "kept", 2).await?;
+
+    // The other replica has had no restartpoint since the creation.
+    let place = open.join("new");
+    fs::create_dir(&place)?;
+    cluster.account.chown(&place)?;
+    port.run(&format!(
+        "CREATE TABLESPACE new LOCATION '{}'",
+        place.display()
+    ))
+    .await?;
+    let location = "SELECT coalesce(max(pg_tablespace_location(oid)), '') FROM pg_tablespace WHERE spcname = 'new'";
+    until_value(&cluster.direct(&first)?, location, &*path_string(&place)).await?;
+    cluster.ctl().run_ok(&["reinit", &third, "--yes"]).await?;
+    until_value(
+        &cluster.direct(&third)?,
+        location,
+        &*path_string(&place.join("pgha-copy-1")),
+    )
+    .await?;
     cluster.finish();
     Ok(())
 }

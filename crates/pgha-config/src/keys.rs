@@ -268,7 +268,7 @@ keys! {
     "postgres.local_trust", Given::Flag("pg-local-trust"), Switch, "BOOL", "false",
         "Use trust authentication on the Unix socket unless a rule overrides it, as is usual in containers";
     "initdb.args", Given::Flag("initdb-args"), Text, "ARGS", "none",
-        "Additional `initdb` arguments, with shell quoting";
+        "Additional `initdb` arguments, with shell quoting. `--waldir` applies to clones too";
     "initdb.database", Given::Flag("initdb-database"), Text, "NAME", "none",
         "Database to create in a new cluster";
     "initdb.scripts", Given::Flag("initdb-scripts"), Text, "DIR", "none",

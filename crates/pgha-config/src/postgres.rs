@@ -67,12 +67,26 @@ pub(crate) fn parse(
     }
     let server_hba = parse_hba_lines(resolver, SERVER_HBA_KEY)?;
     let (parameters, restore_command) = parse_parameters(resolver)?;
+    let data = parse_data_dir(resolver, data_dir)?;
+    let socket_dir = parse_socket_dir(resolver, data_dir, listen.port())?;
+    let client_socket_dir = parse_client_socket_dir(resolver)?;
+    for (key, path) in [
+        ("postgres.socket_dir", Some(&socket_dir)),
+        ("postgres.client_socket_dir", client_socket_dir.as_ref()),
+    ] {
+        if let Some(path) = path.filter(|it| it.starts_with(&data)) {
+            let what = format!(
+                "{path:?} is in postgres.data_dir, where a socket makes pg_rewind fail; specify a separate directory"
+            );
+            return Err(ConfigError::refused(key, what));
+        }
+    }
     Ok(PostgresConfig {
         listen,
         direct,
-        data_dir: parse_data_dir(resolver, data_dir)?,
-        socket_dir: parse_socket_dir(resolver, data_dir, listen.port())?,
-        client_socket_dir: parse_client_socket_dir(resolver)?,
+        data_dir: data,
+        socket_dir,
+        client_socket_dir,
         bin_dir: parse_bin_dir(resolver)?,
         superuser,
         superuser_password: secret::password(resolver)?,
@@ -210,6 +224,21 @@ pub struct InitdbConfig {
     pub database: Option<String>,
     /// Directory of the users' scripts.
     pub scripts: Option<PathBuf>,
+}
+
+impl InitdbConfig {
+    /// The directory of `--waldir`, which applies to clones too.
+    pub fn wal_dir(&self) -> Option<PathBuf> {
+        let mut args = self.args.iter().map(String::as_str);
+        let value = args.find_map(|arg| {
+            arg.strip_prefix("--waldir")
+                .or_else(|| arg.strip_prefix("-X"))
+        })?;
+        match value {
+            "" => args.next().map(PathBuf::from),
+            joined => Some(joined.trim_start_matches('=').into()),
+        }
+    }
 }
 
 pub(crate) fn parse_initdb(resolver: &mut Resolver) -> Result<InitdbConfig, ConfigError> {

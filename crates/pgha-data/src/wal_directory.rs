@@ -15,18 +15,33 @@ const CLONE_DIR_PREFIX: &str = "pgha-wal-";
 /// Creates an empty WAL directory for a clone that replaces `data_dir`. Returns `None` if the WAL
 /// is inside the data directory.
 pub fn create_for_clone(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    let Some(target) = target_of(data_dir) else {
+    create_or_use(data_dir, None)
+}
+
+/// Like [`create_for_clone`], but data without a WAL directory of its own gets the `configured` one.
+pub fn create_or_use(
+    data_dir: &Path,
+    configured: Option<&Path>,
+) -> Result<Option<PathBuf>, FileError> {
+    let own = target_of(data_dir);
+    let Some(target) = own.as_deref().or(configured) else {
         return Ok(None);
     };
     // After a disk was replaced, these are missing or empty.
     let mut linked = neighbor_targets(data_dir)?;
-    linked.push(target.clone());
+    linked.extend(own.clone());
+    if !linked.iter().any(|it| it == target) {
+        fs::create_dir_all(target).at("create the WAL directory", target)?;
+        if is_empty(target) {
+            return Ok(Some(target.to_owned()));
+        }
+    }
     let make_in = |directory: &Path| make_in(directory, &linked);
-    let beside = target.parent().filter(|_| !is_mount_point(&target));
+    let beside = target.parent().filter(|_| !is_mount_point(target));
     // The parent directory may be on another disk, or not writable.
     match beside.map(make_in) {
         Some(Ok(made)) => Ok(Some(made)),
-        Some(Err(_)) | None => make_in(&target).map(Some),
+        Some(Err(_)) | None => make_in(target).map(Some),
     }
 }
 
@@ -145,6 +160,16 @@ mod tests {
         remove(&data_dir).unwrap();
         assert!(!old.exists() && new.exists());
         remove(&data_dir).unwrap();
+    }
+
+    #[test]
+    fn a_member_without_data_uses_the_configured_directory_unless_it_has_files() {
+        let disk = tempfile::tempdir().unwrap();
+        let (data_dir, wal) = (disk.path().join("data"), disk.path().join("wal/main"));
+        let create = || create_or_use(&data_dir, Some(&wal)).unwrap();
+        assert_eq!(create(), Some(wal.clone()));
+        fs::write(wal.join("segment"), "x").unwrap();
+        assert_eq!(create(), Some(wal.with_file_name("pgha-wal-1")));
     }
 
     #[test]

@@ -48,8 +48,14 @@ pub(super) async fn restore(
 ) -> Result<()> {
     let backup = &start.backup;
     let (directory, label) = (&recovery.data_dir, &backup.label);
-    let live = &job.worker.server().layout.data_dir;
-    let mut arguments = prepare(directory, live, tablespaces)?;
+    let server = job.worker.server();
+    let wal_dir = server.config.postgres.initdb.wal_dir();
+    let mut arguments = prepare(
+        directory,
+        &server.layout.data_dir,
+        wal_dir.as_deref(),
+        tablespaces,
+    )?;
     for option in RESET {
         if !arguments
             .iter()
@@ -112,6 +118,7 @@ pub(super) fn prepare_recovery(recovery: &Recovery) -> Result<(), FileError> {
 fn prepare(
     directory: &Path,
     live: &Path,
+    wal_dir: Option<&Path>,
     locations: &BTreeMap<u32, PathBuf>,
 ) -> Result<Vec<String>, FileError> {
     let links = directory.join("pg_tblspc");
@@ -137,7 +144,7 @@ fn prepare(
         options.extend(target.map(|it| format!("--tablespace-map={oid}={}", it.display())));
     }
     let wal = directory.join("pg_wal");
-    let target = link(&wal, || wal_directory::create_for_clone(live))?;
+    let target = link(&wal, || wal_directory::create_or_use(live, wal_dir))?;
     options.extend(target.map(|it| format!("--link-map=pg_wal={}", it.display())));
     for mount_point in [directory, &wal] {
         // pgBackRest deletes it too, but fails because only root can list it. `fsck` recreates it.

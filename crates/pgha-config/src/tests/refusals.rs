@@ -83,6 +83,15 @@ fn a_socket_path_that_the_kernel_refuses_is_refused_here() {
 }
 
 #[test]
+fn a_socket_in_the_data_directory_is_refused() {
+    let given = "--advertise a:1 --data-dir /d --pg-socket-dir /d/postgres";
+    assert_refuses(
+        &format!("{given} => postgres.socket_dir | pg_rewind"),
+        flags,
+    );
+}
+
+#[test]
 fn root_and_nameless_users_are_refused_with_hints() {
     let root = refuse_root(nix::unistd::Uid::from_raw(0)).expect_err("refused");
     assert_contains(&root.to_string(), "setpriv | User=postgres");

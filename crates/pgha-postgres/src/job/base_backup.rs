@@ -32,6 +32,8 @@ pub struct CloneOptions {
     /// Put the clone's WAL on the same disk as the WAL of this data directory, rather than that of
     /// the directory being replaced.
     pub wal_location_of: Option<PathBuf>,
+    /// Where WAL goes if that data has no WAL directory of its own.
+    pub wal_dir: Option<PathBuf>,
 }
 
 /// Starts a clone. The job builds it next to the data directory and then swaps it in, ready to
@@ -122,7 +124,7 @@ async fn take_base_backup(
     let rate = options.max_rate.map(|bytes| bytes / 1024);
     args.extend(rate.map(|kilobytes| format!("--max-rate={kilobytes}k")));
     let like = options.wal_location_of.as_deref().unwrap_or(data_dir);
-    let wal = blocking_io(|| wal_directory::create_for_clone(like))?;
+    let wal = blocking_io(|| wal_directory::create_or_use(like, options.wal_dir.as_deref()))?;
     args.extend(wal.map(|directory| format!("--waldir={}", directory.display())));
     let of_source = tablespaces_of(options, control).await?;
     let own = blocking_io(|| tablespaces::TablespaceMapping::create(of_source))?;

@@ -18,7 +18,7 @@ use pgha_postgres::job::{self, CloneOptions, JobOutcome, RewindOptions};
 use pgha_postgres::private_processes::kill_processes;
 use tokio::time::timeout;
 
-use super::source::{QUERY_TIMEOUT, options, password};
+use super::source::{QUERY_TIMEOUT, options, password, usable_source};
 use super::space::check_clone_space;
 use super::{JobContext, discard};
 
@@ -74,12 +74,14 @@ pub(super) async fn clone(
         }
     }
     let server = context.worker.server();
+    let from = usable_source(server, &context.state, from).await;
     let options = CloneOptions {
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
         replaces_unproven: context.replaces_unproven,
         wal_location_of: None,
+        wal_dir: server.config.postgres.initdb.wal_dir(),
     };
     let lost = lost_range(context, None);
     let commits = discard::save(context).await.and_then(|saved| saved.commits);

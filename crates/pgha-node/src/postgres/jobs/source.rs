@@ -24,6 +24,7 @@ pub fn local_clone_options(
         max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
         replaces_unproven: false,
         wal_location_of: None,
+        wal_dir: None,
     })
 }
 
@@ -41,6 +42,37 @@ pub async fn check_clone_source(
             "PostgreSQL at {}:{} is not responding",
             source.host, source.port
         )),
+    }
+}
+
+/// The member to clone instead of the replica `from`, if that has had no restartpoint since a tablespace
+/// was created. The clone would replay the creation, and so use the tablespace files of the old data.
+pub(super) async fn usable_source<'a>(
+    server: &LocalPostgres,
+    state: &'a ClusterState,
+    from: &'a MemberName,
+) -> &'a MemberName {
+    const NEW_TABLESPACES: &str = "SELECT spcname FROM pg_catalog.pg_tablespace, pg_catalog.pg_control_checkpoint() \
+        WHERE oid >= 16384 AND age(xmin) <= age(split_part(next_xid, ':', 2)::xid)";
+    let Some(primary) = state.primary().filter(|it| it.node != *from) else {
+        return from;
+    };
+    let Ok(source) = options(server, state, from, state.epoch) else {
+        return from;
+    };
+    let password = password(state);
+    match timeout(
+        QUERY_TIMEOUT,
+        job::query_source(&source, &password, NEW_TABLESPACES),
+    )
+    .await
+    {
+        Ok(Ok(new)) if !new.is_empty() => {
+            tracing::info!("cloning the primary instead of {from}, because a tablespace is new");
+            &primary.node
+        }
+        // The clone reports a source that does not answer.
+        Ok(_) | Err(_) => from,
     }
 }
 

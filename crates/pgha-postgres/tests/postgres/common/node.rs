@@ -194,6 +194,7 @@ impl Node {
         CloneOptions {
             replaces_unproven: false,
             wal_location_of: None,
+            wal_dir: None,
             job: self.job_options(port, Epoch(1)),
             password: Secret::new(PASSWORD.to_owned()),
             max_rate: None,
