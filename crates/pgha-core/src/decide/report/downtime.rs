@@ -156,14 +156,14 @@ fn renewed_at(input: &Input<'_>, epoch: Epoch) -> Option<Mono> {
         .then(|| silent_at - input.state.settings.lease().silent_after())
 }
 
-/// Whether the primary of `entry` may have served although the journal does not say so. It opens before
-/// that is committed unless it needs a standby, and its observers may all have restarted since.
+/// Whether the primary of `entry` may have served although the journal does not say so. It serves before
+/// that is committed, and its observers may all have restarted since. Standbys attach only after it has opened.
 fn may_have_served(entry: &JournalEntry, next: &JournalEntry) -> bool {
     let is_lost = matches!(
         next.cause,
         Cause::HolderRestarted | Cause::Expired { .. } | Cause::QuorumRecovered { .. }
     );
-    entry.primary.is_some() && !entry.opened && !entry.is_synchronous && is_lost
+    entry.primary.is_some() && (entry.opened || !entry.is_synchronous) && is_lost
 }
 
 /// For how long no primary before that of `epoch` has acknowledged commits, if that is known.

@@ -244,6 +244,32 @@ fn a_primary_that_renews_but_never_reports_may_have_served() {
     }
 }
 
+#[test]
+fn the_downtime_is_unknown_after_a_lost_primary_that_no_member_remembers() {
+    for (has_opened, expected) in [(false, Some(5000)), (true, None)] {
+        let mut scene = super::primary::serving_with(Vec::new());
+        scene.promote_n3(has_opened);
+        let entry = scene.state.journal.last_mut().expect("journaled");
+        (entry.is_synchronous, entry.awaits_writes) = (true, true);
+        scene.revoke(super::fixtures::expired());
+        let kind = crate::StartKind::Promotion;
+        let parent = 1 + u32::from(has_opened);
+        scene.apply(super::fixtures::primary(3, 2, kind, 3, parent, 0x2000));
+        scene.local.lease = super::fixtures::held(3);
+        scene.local.epochs.gate_open = Some(Epoch(3));
+        scene.local.epochs.gate_opened_at = Some(NOW - Duration::from_millis(1));
+        scene.local.synchronous.confirmed_at = NOW;
+        scene.local.epochs.last_writable = Some(LastWritable {
+            epoch: Epoch(1),
+            at: NOW - Duration::from_secs(5),
+            basis: Basis::Stopped,
+            downtime_ms: None,
+        });
+        let measured = scene.last_writable().expect("it serves");
+        assert_eq!((measured.epoch, measured.downtime_ms), (Epoch(3), expected));
+    }
+}
+
 /// The primary of epoch 1 has just renewed its lease here.
 fn renew(scene: &mut Scene) {
     scene.local.grant = LocalGrant {
