@@ -22,7 +22,7 @@ use crate::time::{Nanos, SECOND};
 const OBSERVATION: Nanos = 20 * SECOND;
 /// Closed links have had all their effects by this time.
 const LINKS_OBSERVATION: Nanos = 7 * SECOND;
-/// Entries that were proposed before the faults began are committed within this time.
+/// Entries that were proposed before the faults began are committed within this time, if there is a leader.
 const IN_FLIGHT: Nanos = SECOND / 10;
 /// Starts, rewinds and clones excuse no more than this, or they could repeat forever.
 const RECOVERY_MAX: Nanos = 30 * SECOND;
@@ -56,7 +56,10 @@ impl Checkers {
         let elapsed = world.now - before.max(lasting.since);
         let has_committed =
             std::mem::replace(&mut self.progress.writes, self.writes.len()) < self.writes.len();
-        if self.progress.is_redundant.is_none() && world.now >= lasting.since + IN_FLIGHT {
+        if self.progress.is_redundant.is_none()
+            && world.now >= lasting.since + IN_FLIGHT
+            && !world.may_change_standbys()
+        {
             self.progress.is_redundant = Some(self.is_redundant(world, lasting));
         }
         let is_redundant = self.progress.is_redundant == Some(true);

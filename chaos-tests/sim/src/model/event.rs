@@ -305,6 +305,14 @@ impl Queue {
         self.next += 1;
     }
 
+    /// The proposals that are on their way to a quorum.
+    pub fn proposals(&self) -> impl Iterator<Item = &Command> {
+        self.events.values().filter_map(|event| match event {
+            Event::Commit(proposal) => Some(&proposal.command),
+            _ => None,
+        })
+    }
+
     /// Takes the earliest event.
     pub fn pop(&mut self) -> Option<(Nanos, Event)> {
         let ((at, _), event) = self.events.pop_first()?;

@@ -103,6 +103,12 @@ impl World {
         }
     }
 
+    /// Whether a change of the synchronous standbys is proposed, and may still be committed.
+    pub fn may_change_standbys(&self) -> bool {
+        let uncommitted = self.raft.uncommitted.iter().map(|(_, command)| command);
+        (uncommitted.chain(self.queue.proposals())).any(|it| matches!(it, Command::Synchronize(_)))
+    }
+
     /// Handles a newly committed entry.
     pub(super) fn on_committed(&mut self, index: usize) {
         let entry = self.raft.log[index - 1].clone();
