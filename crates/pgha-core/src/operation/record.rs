@@ -75,6 +75,17 @@ impl Operations {
         })
     }
 
+    /// Gives the restore on this new primary a new version, so that no earlier proposal can end it (P19).
+    pub(crate) fn continue_restore(&mut self, index: u64, primary: &MemberName) {
+        let is_promoting = |it: &&mut Record| {
+            it.outcome.is_none()
+                && matches!(it.step(), Some(Step::PromoteRestore(it)) if it.member == *primary)
+        };
+        if let Some(record) = self.records.iter_mut().find(is_promoting) {
+            (record.version, self.index) = (index, index);
+        }
+    }
+
     /// The slots of which the successor of this epoch's primary must have usable copies.
     pub fn required_slots(&self, of: Epoch) -> Option<&BTreeSet<String>> {
         let mut careful = self.running().filter(|record| !record.allow_slot_loss);

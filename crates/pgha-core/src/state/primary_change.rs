@@ -123,6 +123,9 @@ impl ClusterState {
             self.open_revoked(primary, opened)?;
         }
         self.assign_timeline(primary)?;
+        if self.level >= Level::V0_7 {
+            self.operations.continue_restore(index, &primary.node);
+        }
         if let (StartKind::Initial, Some(identifier)) = (primary.kind, primary.system_identifier) {
             self.system_identifier = Some(identifier);
             self.journal_push(JournalEntry::new(

@@ -35,6 +35,13 @@ pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mu
         let reason = decision.why.reason.map_or("", Reason::sentence);
         return resign(input, record, reason, decision);
     }
+    // The election was proposed before the restore ended (P19).
+    if local.has_restored_data()
+        && input.state.operations.restore().is_none()
+        && !matches!(local.tree, Tree::Primary { .. })
+    {
+        return resign(input, record, "its restore was abandoned", decision);
+    }
     match &local.tree {
         Tree::Unknown => decision.set_state(Role::None, MemberState::Starting, Reason::Starting),
         Tree::Empty => start(input, record, decision),

@@ -7,7 +7,9 @@ use super::scene::Scene;
 use crate::decide::*;
 use crate::journal::Restore;
 use crate::lineage::WalRange;
-use crate::operation::{Change, Maintenance, OutcomeKind, RequestId};
+use crate::operation::{
+    Change, Maintenance, Obstacle, OutcomeKind, RefusalCode, RequestId, Transition, Update,
+};
 use crate::settings::OnDivergence;
 use crate::{Command, Lsn, Reason, StartKind, TimelineId};
 
@@ -100,6 +102,43 @@ fn a_restore_is_done_only_after_a_fork_at_its_target() {
                 .is_some_and(|it| it.kind == OutcomeKind::Done),
             is_done
         );
+    }
+}
+
+#[test]
+fn an_earlier_proposal_does_not_end_a_restore_that_is_being_promoted() {
+    let mut scene = accepting(3);
+    scene.state.level = crate::Level::V0_7;
+    scene.evidence(3).restored = Some(at(1, 0x800, &[]));
+    let record = scene.settle();
+    scene.receive_position(3, at(1, 0x800, &[]), false);
+    scene.evidence(3).has_restored_data = true;
+    let promotion = Command::Primary(scene.proposed_primary().expect("elected"));
+    let outcome = record.failure(Obstacle::new(RefusalCode::Canceled, "canceled"));
+    let update = Update::of(&record, String::new(), Transition::End(outcome), None);
+    let end = Command::Track(Box::new(update));
+    scene.apply(promotion);
+    assert!(scene.state.apply(scene.index + 1, &end).is_err());
+}
+
+#[test]
+fn restored_data_is_not_promoted_after_its_restore_has_ended() {
+    for is_restored in [false, true] {
+        let mut scene = Scene::new();
+        scene.revoke(expired());
+        scene.apply(fixtures::primary(2, 1, StartKind::Promotion, 2, 1, 0x800));
+        scene.run_detached_standby(at(1, 0x800, &[]));
+        scene.local.lease = fixtures::held(2);
+        scene.local.data = Data::Cluster(DataCluster {
+            is_restored,
+            ..fixtures::cluster()
+        });
+        let actions = scene.decide().actions;
+        assert_eq!(
+            actions.contains(&Action::Assume(crate::Epoch(2))),
+            !is_restored
+        );
+        assert_eq!(actions.contains(&Action::DropLease), is_restored);
     }
 }
 
