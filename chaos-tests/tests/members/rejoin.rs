@@ -41,6 +41,17 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
         cluster.wait_healthy(TIMEOUT).await?;
         load.wait_for_rows(20, TIMEOUT).await?;
     }
+    // Without its WAL, a standby would never become consistent.
+    let [_, name] = primary_first(&cluster).await?;
+    let member = cluster.member_mut(&name)?;
+    member.kill(Component::Node)?;
+    for entry in std::fs::read_dir(member.postgres_directory().join("pg_wal"))? {
+        let path = entry?.path();
+        if path.is_file() {
+            std::fs::write(path, "")?;
+        }
+    }
+    member.start()?;
     stop_and_check_load(&cluster, load, true).await?;
     let after = cluster.status().await?;
     assert_eq!(before.primary, after.primary);

@@ -1,6 +1,7 @@
 //! WAL segment files (manual, 30.5 "WAL Internals"): naming them, reading them and counting their
 //! commits.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -76,6 +77,32 @@ pub fn first_missing(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<
 const TAIL_BYTES: u64 = 1 << 20;
 /// A shorter tail may be just a segment header, which proves little.
 const TAIL_BYTES_MIN: u64 = 64 << 10;
+
+/// Where the files of all timelines first lack the WAL from `from` to `to`, because one is missing or cut short.
+pub fn first_gap(
+    wal_dir: &Path,
+    (from, to): (Lsn, Lsn),
+    segment_bytes: u64,
+) -> io::Result<Option<Lsn>> {
+    let mut lengths = BTreeMap::new();
+    for entry in fs::read_dir(wal_dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if let Some(number) = name
+            .to_str()
+            .and_then(|it| segment_number(it, segment_bytes))
+        {
+            let length = lengths.entry(number).or_default();
+            *length = entry.path().metadata()?.len().max(*length);
+        }
+    }
+    let mut numbers = from.0 / segment_bytes..to.0.div_ceil(segment_bytes);
+    Ok(numbers.find_map(|number| {
+        let start = number * segment_bytes;
+        let end = start + lengths.get(&number).copied().unwrap_or(0);
+        (end < to.0.min(start + segment_bytes)).then_some(Lsn(end))
+    }))
+}
 
 /// Returns the WAL before `end`, and where it begins. `None` if its file is gone.
 pub fn wal_before(data_dir: &Path, timeline: TimelineId, end: Lsn) -> Option<(Lsn, Vec<u8>)> {
@@ -199,6 +226,30 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_gap_begins_where_no_timeline_has_the_wal() {
+        const MIB: u64 = 1 << 20;
+        let wal = tempfile::tempdir().unwrap();
+        for (timeline, number, length) in [
+            (1, 1, MIB),
+            (1, 2, 0),
+            (2, 2, MIB),
+            (2, 3, 100),
+            (2, 5, MIB),
+        ] {
+            let name = segment_name(TimelineId(timeline), Lsn(number * MIB), MIB);
+            File::create(wal.path().join(name))
+                .unwrap()
+                .set_len(length)
+                .unwrap();
+        }
+        let gap = |from, to| first_gap(wal.path(), (Lsn(from), Lsn(to)), MIB).unwrap();
+        assert_eq!(gap(MIB + 40, 3 * MIB + 100), None);
+        assert_eq!(gap(MIB + 40, 3 * MIB + 101), Some(Lsn(3 * MIB + 100)));
+        assert_eq!(gap(4 * MIB, 5 * MIB + 8), Some(Lsn(4 * MIB)));
+        assert_eq!(gap(5 * MIB, 6 * MIB), None);
+    }
 
     #[test]
     fn segments_are_named_as_postgresql_names_them() {
