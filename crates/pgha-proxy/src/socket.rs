@@ -14,10 +14,10 @@ use crate::preamble::PortKind;
 
 /// How many connections may wait to be accepted; the kernel caps it at `net.core.somaxconn`.
 pub(crate) const BACKLOG: i32 = 4096;
-/// A client that vanished without a sign is noticed after about two minutes.
-const CLIENT_IDLE: Duration = Duration::from_secs(60);
-const CLIENT_INTERVAL: Duration = Duration::from_secs(10);
-const CLIENT_PROBES: u32 = 6;
+/// A client that vanished without a sign loses its locks after 35 seconds, as with pgha's defaults for PostgreSQL.
+const CLIENT_IDLE: Duration = Duration::from_secs(5);
+const CLIENT_INTERVAL: Duration = Duration::from_secs(1);
+const CLIENT_PROBES: u32 = 30;
 /// Another member that vanished is noticed after about 40 seconds, idle or not. Sessions have to
 /// outlast an outage of 20 seconds, after which TCP may need almost as long again for its next
 /// retransmission.

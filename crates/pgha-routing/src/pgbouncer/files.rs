@@ -93,6 +93,10 @@ impl PoolerFiles {
             ("server_login_retry", "1".to_owned()),
             ("server_tls_sslmode", "prefer".to_owned()),
             ("ignore_startup_parameters", "extra_float_digits".to_owned()),
+            // As on the ports. The kernel would let a vanished client keep its locks for 2 hours.
+            ("tcp_keepidle", "5".to_owned()),
+            ("tcp_keepintvl", "1".to_owned()),
+            ("tcp_keepcnt", "30".to_owned()),
             ("log_connections", "0".to_owned()),
             ("log_disconnections", "0".to_owned()),
             ("log_stats", "0".to_owned()),
@@ -225,6 +229,7 @@ mod tests {
         assert_eq!(text, "\"a \"\"b\"\"\" \"SCRAM-SHA-256$x\"\n");
         let text = std::fs::read_to_string(files.ini()).expect("there");
         assert!(text.contains("\nserver_login_retry = 3\n"), "{text}");
+        assert!(text.contains("\ntcp_keepidle = 5\n"), "{text}");
         assert!(text.contains("\nserver_connect_timeout = 15\n"), "{text}");
         assert!(!text.contains("client_tls"), "{text}");
         let databases =
