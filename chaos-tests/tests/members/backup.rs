@@ -90,6 +90,10 @@ async fn a_witness_without_a_repository_lists_backups() -> anyhow::Result<()> {
     let repository = cluster.scratch.path().join("repository");
     cluster.account.create_dir(&repository, 0o700)?;
     enable_backups(&mut cluster.members[0], &path_string(&repository));
+    // pgBackRest compares the path with the server's.
+    let (link, member) = (cluster.scratch.path().join("link"), &mut cluster.members[0]);
+    std::os::unix::fs::symlink(".", &link)?;
+    member.set_flag("--pg-data-dir", &path_string(&link.join("n1/postgres/")));
     cluster.members[1].flags.push("--witness".to_owned());
     for member in &mut cluster.members {
         member.set_flag(SECRET_FLAG, &path_string(&secret));

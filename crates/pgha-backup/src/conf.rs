@@ -19,7 +19,7 @@ pub(crate) fn conf(config: &Config, own: &BackupConfig) -> Conf {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let (program, socket) = (quoted(&own_binary()), quoted(&remote_socket(config)));
     let server = || Server {
-        data_dir: config.postgres.data_dir.clone(),
+        data_dir: config.postgres.real_data_dir(),
         port: config.postgres.listen.port(),
         socket_dir: config.postgres.socket_dir.clone(),
         user: SIDECAR_ROLE.to_owned(),

@@ -101,6 +101,19 @@ pub(crate) fn parse(
     })
 }
 
+impl PostgresConfig {
+    /// The data directory without links, even before it exists. A job that replaces the data has to rename
+    /// the directory and not a link to it, and pgBackRest compares its path with that of the server.
+    pub fn real_data_dir(&self) -> PathBuf {
+        let real = self.data_dir.ancestors().find_map(|existing| {
+            let mut real = existing.canonicalize().ok()?;
+            real.extend(self.data_dir.strip_prefix(existing).ok()?);
+            Some(real)
+        });
+        real.unwrap_or_else(|| self.data_dir.clone())
+    }
+}
+
 /// Parses the data directory. It must not overlap the sidecar's files, because a clone moves it
 /// aside.
 fn parse_data_dir(resolver: &mut Resolver, data_dir: &Path) -> Result<PathBuf, ConfigError> {

@@ -132,7 +132,7 @@ async fn restore(args: &RestoreArgs) -> Result<()> {
         copied: Arc::default(),
         tool: tool.clone(),
         installation,
-        data_dir: config.postgres.data_dir.clone(),
+        data_dir: config.postgres.real_data_dir(),
         socket_dir: config.run_dir(),
         superuser: config.postgres.superuser.clone(),
         purpose: Purpose::NewCluster,

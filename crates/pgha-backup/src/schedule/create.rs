@@ -322,7 +322,7 @@ async fn request_backup(
         kind: plan.kind.to_string(),
         skip_expiry: plan.skips_expiry,
         primary: Some(node.config.name.to_string()),
-        primary_data_dir: Some(node.config.postgres.data_dir.display().to_string()),
+        primary_data_dir: (node.server.as_ref()).map(|it| it.layout.data_dir.display().to_string()),
         ..v1::RunBackupRequest::default()
     };
     run_on(node, name, request, on_progress).await

@@ -60,10 +60,7 @@ impl LocalPostgres {
             installations: Mutex::new(vec![installation]),
             shadow_lock: tokio::sync::Mutex::default(),
             layout: Layout {
-                // Resolve links: a job that replaces the data has to rename the directory, not a
-                // link to it on another disk.
-                data_dir: std::fs::canonicalize(&postgres.data_dir)
-                    .unwrap_or_else(|_| postgres.data_dir.clone()),
+                data_dir: postgres.real_data_dir(),
                 run_dir: config.run_dir(),
                 conf_dir: config.data_dir.join("conf"),
                 socket_dir: postgres.socket_dir.clone(),
