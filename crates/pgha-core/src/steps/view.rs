@@ -56,15 +56,15 @@ impl View<'_> {
 
     /// The primary, if it accepts writes.
     pub fn serving_primary(&self) -> Result<&PrimaryRecord, Obstacle> {
-        let serves = |record: &&PrimaryRecord| {
-            let report = self.report(&record.node);
-            record.opened && report.is_some_and(|it| it.gate_open == Some(record.epoch))
-        };
-        let text = "no member is accepting writes: see `pgha-ctl status`";
-        self.state
-            .primary()
-            .filter(serves)
-            .ok_or_else(|| Obstacle::new(RefusalCode::NoPrimary, text))
+        let refusal = |text: String| Obstacle::new(RefusalCode::NoPrimary, text);
+        let opened = self.state.primary().filter(|record| record.opened);
+        match opened.map(|record| (record, self.reachable(&record.node))) {
+            Some((record, Ok(report))) if report.gate_open == Some(record.epoch) => Ok(record),
+            Some((_, Err(why))) => Err(refusal(format!("the primary {}", why.text))),
+            Some((_, Ok(_))) | None => Err(refusal(
+                "no member is accepting writes: see `pgha-ctl status`".to_owned(),
+            )),
+        }
     }
 
     /// The member's report, or a hint.

@@ -30,7 +30,19 @@ pub(super) fn check(view: &StateView, latest: &LatestReports, findings: &mut Fin
             CheckStatus::Warning,
             "a switchover or restart is in progress",
         ),
-        (None, None) => finding(CheckStatus::Problem, "no member is accepting writes"),
+        (None, None) => match state
+            .primary()
+            .filter(|it| it.opened && latest.report(&it.node).is_none())
+        {
+            Some(record) => finding(
+                CheckStatus::Problem,
+                &format!(
+                    "the primary {} is unreachable, so it is unknown whether it accepts writes",
+                    record.node
+                ),
+            ),
+            None => finding(CheckStatus::Problem, "no member is accepting writes"),
+        },
     };
     match bad {
         Some((level, Finding { text, hint })) => findings.add(level, "primary", &text, &hint),

@@ -155,6 +155,14 @@ fn only_a_clone_completes_a_reinit() {
 }
 
 #[test]
+fn a_primary_without_a_report_is_not_said_to_refuse_writes() {
+    let (state, reports) = (&cluster().state, Vec::new());
+    let view = crate::steps::View { state, reports };
+    let text = view.serving_primary().expect_err("unknown").text;
+    assert!(text.starts_with("the primary n2 is unreachable"), "{text}");
+}
+
+#[test]
 fn a_conflict_is_refused_by_name() {
     let mut scene = maintaining(1, Maintenance::Reinit);
     let restart = |who| {
