@@ -9,9 +9,11 @@ const MANAGER_PREFIXES: [&str; 5] = ["PGHA_", "PATRONI_", "POSTGRES_", "REPLICAT
 /// servers.
 const LIBPQ_PREFIXES: &str = "PGAPPNAME PGCHANNELBINDING PGCLIENTENCODING PGCONNECT_TIMEOUT PGDATA \
     PGDATESTYLE PGGEQO PGGSS PGHOST PGKRBSRVNAME PGLOADBALANCEHOSTS PGLOCALEDIR PGMAXPROTOCOLVERSION \
-    PGMINPROTOCOLVERSION PGOAUTH PGOPTIONS PGPASS PGPORT PGREQUIRE PGSERVICE PGSSL PGSYSCONFDIR \
+    PGMINPROTOCOLVERSION PGOAUTH PGOPTIONS PGPASS PGPORT PGREQUIRE PGSSL \
     PGTARGETSESSIONATTRS PGTZ PGUSER";
-const WITHHELD: [&str; 9] = [
+const WITHHELD: [&str; 10] = [
+    // Unlike the location of the service file, it applies to every connection.
+    "PGSERVICE",
     // Passwords of PostDock's image.
     "CHECK_PASSWORD",
     "PCP_PASSWORD",
@@ -70,6 +72,7 @@ mod tests {
             "PGBACKREST_REPO1_S3_KEY",
             "PG_OOM_ADJUST_FILE",
             "PGARCHIVE",
+            "PGSERVICEFILE",
             "https_proxy",
         ] {
             assert!(is_inherited(name), "{name}");
@@ -78,6 +81,7 @@ mod tests {
             "PGHA_SECRET",
             "PGPASSWORD",
             "PGPORT",
+            "PGSERVICE",
             "PGDATABASE",
             "REPLICATION_PASSWORD",
         ] {
