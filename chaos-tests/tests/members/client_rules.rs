@@ -253,13 +253,6 @@ async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> 
     }
 
     let session = welcome.connect(at(trusted)).await?;
-    let from = "SELECT host(client_addr) FROM pgha.clients() WHERE pid = pg_backend_pid()";
-    wait::until("the function", TIMEOUT, || async {
-        let from: String = session.query_one(from, &[]).await?.get(0);
-        ensure!(from == welcome.from.to_string(), "{from}");
-        Ok(())
-    })
-    .await?;
     let seen: String = session
         .query_one("SELECT host(inet_client_addr())", &[])
         .await?

@@ -245,11 +245,10 @@ impl TakeoverMonitor {
         let Some(session) = self.session.borrow().clone() else {
             return;
         };
-        // Only the primary can create the function; replicas get it through replication.
-        let created = session.ensure_clients_function(STATEMENT_TIMEOUT).await;
+        let migrated = session.migrate_clients_function(STATEMENT_TIMEOUT).await;
         // The member's state explains a closed session.
-        let error = created.err().filter(|_| !session.is_closed());
-        (self.monitor.node.findings).attempted_minor("create function pgha.clients()", error);
+        let error = migrated.err().filter(|_| !session.is_closed());
+        (self.monitor.node.findings).attempted_minor("update function pgha.clients()", error);
         let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_TIMEOUT);
         let found = found.await.ok().flatten();
         let database = session.database().to_owned();

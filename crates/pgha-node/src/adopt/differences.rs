@@ -173,11 +173,6 @@ impl Comparison<'_> {
                        and stops tables from growing on a full disk";
         let mut found = vec![
             Difference::new("added roles", "none", roles),
-            Difference::new(
-                "added schema",
-                "none",
-                "pgha, with the function pgha.clients()",
-            ),
             Difference::new("LD_PRELOAD", "", library),
         ];
         if self
