@@ -105,6 +105,8 @@ pub struct Stanza {
     pub is_partial: bool,
     /// Oldest first.
     pub backups: Vec<Backup>,
+    /// The labels of the backups in repositories other than the first.
+    pub elsewhere: Vec<String>,
     /// The directory of its WAL, such as `15-1`.
     pub archive: Option<String>,
     /// The newest WAL file.
@@ -305,7 +307,7 @@ impl Stanza {
         let first = databases.iter().map(|it| it.repository).min();
         let of_first = databases.iter().filter(|it| Some(it.repository) == first);
         let current = of_first.max_by_key(|database| database.id);
-        let (mut backups, mut earlier) = (Vec::new(), Vec::new());
+        let (mut backups, mut earlier, mut elsewhere) = (Vec::new(), Vec::new(), Vec::new());
         for entry in answer.backup {
             // Data that is live again after a rollback from another version has the same system
             // identifier, and a gap in its WAL.
@@ -314,6 +316,9 @@ impl Stanza {
                 .as_ref()
                 .map_or((0, 0), |of| (of.id, of.repository));
             let is_later = |it: &Database| id > 0 && it.repository == repository && it.id > id;
+            if first.is_some_and(|first| repository > first) {
+                elsewhere.push(entry.label.clone());
+            }
             match backup(entry).filter(|_| is_selected(id)) {
                 Some(backup) if databases.iter().any(is_later) => earlier.push((id, backup)),
                 backup => backups.extend(backup),
@@ -330,6 +335,7 @@ impl Stanza {
             archive: archives.last().map(|archive| archive.id.clone()),
             archived: archives.into_iter().rev().find_map(|archive| archive.max),
             backups,
+            elsewhere,
             former: earlier,
             major: current.and_then(|database| database.version.parse().ok()),
             error: problem(own),

@@ -91,6 +91,25 @@ async fn an_empty_last_wal_file_is_not_taken_for_the_end() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_backup_is_reported() -> Result<()> {
+    let cluster = with_backup(options(1)).await?;
+    let list: Value = cluster.ctl().json(&["backup", "list"]).await?;
+    let label = list["backups"][0]["label"].as_str().context("no label")?;
+    let stanzas = cluster.scratch.path().join("repository/backup");
+    let stanza = std::fs::read_dir(stanzas)?.next().context("no stanza")??;
+    std::fs::remove_dir_all(stanza.path().join(label))?;
+    pgha_harness::wait::until("the damage", crate::helpers::TIMEOUT, || async {
+        cluster.ctl().run(&["backup", "check"]).await?;
+        let list = ctl(&cluster, "backup list").await?;
+        ensure!(list.contains(&format!("{label} is damaged")), "{list}");
+        Ok(())
+    })
+    .await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_backups_are_passed_over() -> Result<()> {
     let mut cluster = with_backup(options(1)).await?;
     let port = cluster.direct("n1")?;

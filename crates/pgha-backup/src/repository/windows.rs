@@ -106,6 +106,9 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage> {
         true => Some(pending_segments(server).await?),
         false => None,
     };
+    // First, because a backup that expires leaves the list before its directory goes.
+    let directory = format!("backup/{}", backups.tool.stanza);
+    let present = backups.tool.list(&directory, REPOSITORY_TIMEOUT).await;
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
     let archive = Archive::new(&backups.tool, &stanza)?;
     if cache.archive != archive.path {
@@ -128,7 +131,12 @@ pub(crate) async fn scan(node: &Node, backups: &Backups) -> Result<Coverage> {
         .refresh(&archive, &archive.list().await?.directories)
         .await?;
     let rechecks = is_archiving && !std::mem::replace(&mut cache.has_rechecked, true);
-    let damage = current_damage(&archive, &wal, &stanza, rechecks).await?;
+    let mut damage = current_damage(&archive, &wal, &stanza, rechecks).await?;
+    let present = present?;
+    let older = stanza.backups.iter().filter(|it| it.ended < began);
+    let deleted = older
+        .filter(|it| !present.contains_key(&it.label) && !stanza.elsewhere.contains(&it.label));
+    damage.backups.extend(deleted.map(|it| it.label.clone()));
     cache.index.corrupt.clone_from(&damage.wal_files);
     let mut usable = stanza.backups.clone();
     usable.retain(|backup| !damage.affects(&backup.label));
