@@ -172,8 +172,12 @@ fn last_record(
         &["--quiet"],
     )
     .output()
-    .map_err(|error| format!("{error}; install the PostgreSQL server package"))
-    .map_err(io::Error::other)
+    .map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            io::Error::other(format!("{error}; install the PostgreSQL server package"))
+        }
+        _ => error,
+    })
     .at("run", &installation.binary("pg_waldump"))?;
     if output.status.success() {
         return Ok(LastRecord::BeforeMissing(beyond));

@@ -379,7 +379,11 @@ impl Agent {
             return;
         };
         let path = worker.server().layout.data_dir.display();
-        let found = why.detail.take();
+        let found = match why.reason {
+            Some(DataUnreadable) => Some(worker.server().inspection_error.lock().clone()),
+            _ => why.detail.take(),
+        };
+        let found = found.filter(|it| !it.is_empty());
         let found = found.map_or_else(String::new, |found| format!(": {found}"));
         why.detail = Some(format!("postgres.data_dir = {path}{found}"));
     }

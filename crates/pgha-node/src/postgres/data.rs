@@ -160,12 +160,12 @@ impl LocalPostgres {
             primary_run.flush?,
         ) {
             Ok(end) => {
-                tracing::warn!(%end, "the data directory has disappeared; read the end of WAL \
+                tracing::warn!(%end, "the data directory is gone or unreadable; read the end of WAL \
                     from files that were still open");
                 Some(end)
             }
             Err(error) => {
-                tracing::warn!(%error, "the data directory has disappeared; could not determine the end of WAL");
+                tracing::warn!(%error, "the data directory is gone or unreadable; could not determine the end of WAL");
                 None
             }
         }
@@ -183,6 +183,7 @@ impl LocalPostgres {
         }
         self.inspect_once(ran).unwrap_or_else(|error| {
             tracing::error!("could not inspect the data directory: {error:#}");
+            *self.inspection_error.lock() = format!("{error:#}");
             Data::Unusable(Reason::DataUnreadable)
         })
     }

@@ -33,6 +33,8 @@ pub struct LocalPostgres {
     pub layout: Layout,
     /// Parameters with which PostgreSQL here does not start, with their values.
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
+    /// Why the data last counted as unreadable.
+    pub inspection_error: Mutex<String>,
     pub(super) cache: CachedState,
     pub run: Mutex<CurrentRun>,
     /// Discarded WAL that the cluster has yet to hear of.
@@ -66,6 +68,7 @@ impl LocalPostgres {
                 socket_dir: postgres.socket_dir.clone(),
             },
             unusable: Mutex::default(),
+            inspection_error: Mutex::default(),
             cache: CachedState::default(),
             run: Mutex::default(),
             discarded: watch::Sender::default(),
