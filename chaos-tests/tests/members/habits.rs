@@ -5,9 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, plain, process};
 
-use crate::helpers::{TIMEOUT, finish_converged, kill_primary, path_string, until_logged};
+use crate::helpers::{
+    TIMEOUT, finish_converged, kill_primary, path_string, primary_first, until_logged, until_value,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pg_ctl_group_write_and_a_rewind_do_no_harm() -> anyhow::Result<()> {
@@ -90,6 +93,45 @@ async fn pg_ctl_starts_no_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.member_mut(&primary)?.start()?;
     let member = cluster.member(&primary)?;
     until_logged(member, "that pgha did not start").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_has_written_on_its_own_is_not_elected() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let [primary, replica, other] = primary_first(&cluster).await?;
+    let port = cluster.read_write(&other)?;
+    port.run("CREATE TABLE notes (note text)").await?;
+    cluster.ctl().run_ok(&["stop", &replica, "--yes"]).await?;
+    let data = cluster.member(&replica)?.postgres_directory();
+    fs::remove_file(data.join("standby.signal"))?;
+    // Its WAL becomes the longest.
+    let script = "echo 'CREATE TABLE stray AS SELECT generate_series(1, 50000)' | \"$0\" --single -c synchronous_commit=local -D \"$1\" postgres";
+    let mut single = cluster.account.command("sh", None);
+    single
+        .args(["-c", script])
+        .arg(plain::binaries()?.join("postgres"))
+        .arg(&data);
+    process::run_ok(single.current_dir("/"))?;
+    port.run("INSERT INTO notes VALUES ('confirmed')").await?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
+    cluster
+        .ctl_of(&primary)?
+        .run_ok(&["start", &replica, "--no-wait"])
+        .await?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
+    cluster.member_mut(&replica)?.start()?;
+    assert_eq!(
+        cluster.wait_primary_other_than(&primary, TIMEOUT).await?,
+        other
+    );
+    until_value(
+        &cluster.direct(&replica)?,
+        "SELECT count(*) FROM notes",
+        &1_i64,
+    )
+    .await?;
+    cluster.finish();
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,7 @@ use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
 use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry, TimedStep};
 use crate::lineage::{Fork, Lineage};
-use crate::{Epoch, Level, MemberName, StartKind};
+use crate::{Epoch, Level, MemberName, StartKind, TimelineId};
 
 /// After this many consecutive attempts that did not open, other members go first.
 const FAILED_ATTEMPTS_MAX: u32 = 2;
@@ -24,6 +24,31 @@ impl ClusterState {
         });
         let own = failed.filter(|entry| entry.primary.as_ref() == Some(name));
         u32::try_from(own.count()).unwrap_or(u32::MAX)
+    }
+
+    /// The only member that may write on `timeline`, if that is known.
+    pub fn writer_of(&self, timeline: TimelineId) -> Option<&MemberName> {
+        match self.lineage.forks.get(&timeline) {
+            Some(fork) => fork.node.as_ref(),
+            // The first timeline has no fork.
+            None => {
+                let record = match &self.phase {
+                    Phase::Primary(record) => Some(record),
+                    Phase::Revoked(revoked) => revoked.previous.as_ref(),
+                    Phase::Empty | Phase::Bootstrap { .. } => None,
+                };
+                let current = record.filter(|it| it.timeline == timeline);
+                current.map(|it| &it.node).or_else(|| {
+                    let left = self
+                        .lineage
+                        .forks
+                        .values()
+                        .find(|it| it.parent == timeline)?;
+                    let entry = self.journal.iter().find(|it| it.epoch == left.epoch)?;
+                    entry.previous_primary.as_ref()
+                })
+            }
+        }
     }
 
     /// Whether `name` has used up its attempts, so that other candidates go first.

@@ -24,6 +24,7 @@ mod sizes;
 mod slot_comparison;
 mod slot_copies;
 mod source;
+mod standby_checks;
 mod start;
 mod superuser_password;
 mod trial;

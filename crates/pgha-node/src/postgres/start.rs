@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_core::decide::{Data, Upstream};
-use pgha_core::{Epoch, Lsn, TimelineId};
+use pgha_core::{Epoch, TimelineId};
 use pgha_data::config::{
     ManagedSettings, PostgresCommand, StartError, StartOptions, UserParameters, changed_argument,
     check_no_unfinished_job, is_started_by_pgha, postgres_command, setting_in_files,
@@ -25,12 +25,13 @@ use pgha_data::postmaster::{
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
     ControlData, IGNORED_PID, manual_start, own_config, own_logs, prepare_primary, prepare_standby,
-    rewound_to, segment, stale_postmaster_pid, tablespaces, timeline,
+    rewound_to, stale_postmaster_pid, tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
 use super::slot_copies::install_slot_copies;
+use super::standby_checks::require_wal;
 use super::{LocalPostgres, STATEMENT_TIMEOUT, Worker};
 
 /// A PostgreSQL that does not answer within this time is not taken over.
@@ -205,24 +206,6 @@ fn plan(
         log_path: server.log_path(),
         role,
     })
-}
-
-/// Fails if a standby lacks WAL that it needs to become consistent. It would wait forever, because it gets
-/// an upstream only after that.
-fn require_wal(server: &LocalPostgres, control: &ControlData, reached: Lsn) -> anyhow::Result<()> {
-    let (data_dir, run_dir) = (&server.layout.data_dir, &server.layout.run_dir);
-    if data_dir.join("backup_label").exists() || rewound_to(run_dir)?.is_some() {
-        return Ok(());
-    }
-    let (wal, needed) = (data_dir.join("pg_wal"), (control.redo, reached));
-    // PostgreSQL reports a directory that it cannot read.
-    match segment::first_gap(&wal, needed, control.wal_segment_bytes) {
-        Ok(Some(gap)) => bail!(
-            "{} lacks the WAL at {gap}, which recovery needs",
-            wal.display()
-        ),
-        Ok(None) | Err(_) => Ok(()),
-    }
 }
 
 impl LocalPostgres {

@@ -44,6 +44,15 @@ fn diverged_data_waits_unless_it_has_no_commits() {
     }
 }
 
+#[test]
+fn each_timeline_has_one_writer() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.state.writer_of(TimelineId(1)), Some(&name(2)));
+    scene.promote_n3(true);
+    let writers = [1, 2, 3].map(|it| scene.state.writer_of(TimelineId(it)).cloned());
+    assert_eq!(writers, [Some(name(2)), Some(name(3)), None]);
+}
+
 /// This member has the data as of 0/800.
 fn accepting(who: u64) -> Scene {
     let mut scene = cluster();

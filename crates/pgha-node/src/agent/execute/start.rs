@@ -131,10 +131,11 @@ impl Agent {
             blocking_io(|| worker.server().refresh_access(&state.state));
             let send_start = |start| Ok(guard.send(&GuardCommand::Start(start))?);
             let started = async {
-                let is_only =
-                    state.state.data_members().count() == 1 && state.state.source.is_none();
-                if is_only && matches!(role, StartRole::Standby { .. }) {
-                    worker.accept_wal_reset().await?;
+                if matches!(role, StartRole::Standby { .. }) {
+                    worker.refuse_foreign_writes(&state.state).await?;
+                    if state.state.data_members().count() == 1 && state.state.source.is_none() {
+                        worker.accept_wal_reset().await?;
+                    }
                 }
                 worker.start(role, recovery, send_start).await
             };
