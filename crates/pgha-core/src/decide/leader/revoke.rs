@@ -75,7 +75,11 @@ pub(super) fn revoke_cause(
     let (timeout, since) = match has_deadline.then_some(is_unheard)? {
         true => {
             let heard = input.peers.get(&record.node).map(|it| it.at);
-            (input.local.health.timeout(), heard.unwrap_or_default())
+            let delay = input.state.settings.lease().failover_after();
+            (
+                input.local.health.timeout().max(delay),
+                heard.unwrap_or_default(),
+            )
         }
         false => (
             health::stall_timeout(record),
