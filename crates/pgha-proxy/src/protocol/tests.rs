@@ -181,8 +181,10 @@ fn expected(bytes: &[u8]) -> Option<FirstPacket> {
         ([4, 210, 22, 47], _) => Some(FirstPacket::Ssl),
         ([4, 210, 22, 48], _) => Some(FirstPacket::GssEncryption),
         ([b'P', b'G', b'H', b'A'], sent) => {
-            let known = matches!((sent.len(), sent.get(9)), (28, Some(1)) | (80, Some(2)))
-                && b"wr".contains(&sent[8]);
+            let known = matches!(
+                (sent.len(), sent.get(9)),
+                (28, Some(1)) | (80, Some(2)) | (40.., Some(3))
+            ) && b"wr".contains(&sent[8]);
             let decoded = || Preamble {
                 epoch: Epoch(u64::from_be_bytes(sent[..8].try_into().unwrap())),
                 kind: match sent[8] {
