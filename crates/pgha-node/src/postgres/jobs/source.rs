@@ -57,17 +57,8 @@ pub(super) async fn usable_source<'a>(
     let Some(primary) = state.primary().filter(|it| it.node != *from) else {
         return from;
     };
-    let Ok(source) = options(server, state, from, state.epoch) else {
-        return from;
-    };
-    let password = password(state);
-    match timeout(
-        QUERY_TIMEOUT,
-        job::query_source(&source, &password, NEW_TABLESPACES),
-    )
-    .await
-    {
-        Ok(Ok(new)) if !new.is_empty() => {
+    match query_member(server, state, from, NEW_TABLESPACES).await {
+        Ok(new) if !new.is_empty() => {
             tracing::info!("cloning the primary instead of {from}, because a tablespace is new");
             &primary.node
         }
@@ -83,12 +74,21 @@ pub async fn query_primary(
     sql: &str,
 ) -> anyhow::Result<Vec<String>> {
     let primary = &state.primary().context("there is no primary")?.node;
+    query_member(server, state, primary, sql).await
+}
+
+async fn query_member(
+    server: &LocalPostgres,
+    state: &ClusterState,
+    member: &MemberName,
+    sql: &str,
+) -> anyhow::Result<Vec<String>> {
     let (source, password) = (
-        options(server, state, primary, state.epoch)?,
+        options(server, state, member, state.epoch)?,
         password(state),
     );
     let rows = timeout(QUERY_TIMEOUT, job::query_source(&source, &password, sql)).await;
-    Ok(rows.with_context(|| format!("PostgreSQL on {primary} is not responding"))??)
+    Ok(rows.with_context(|| format!("PostgreSQL on {member} is not responding"))??)
 }
 
 pub(super) fn password(state: &ClusterState) -> Secret {
