@@ -120,6 +120,8 @@ async fn a_replica_that_has_written_on_its_own_is_not_elected() -> anyhow::Resul
         .await?;
     cluster.member_mut(&primary)?.kill(Component::Node)?;
     cluster.member_mut(&replica)?.start()?;
+    // The election need not wait for it, so its result alone proves nothing.
+    until_logged(cluster.member(&replica)?, "without standby.signal").await?;
     assert_eq!(
         cluster.wait_primary_other_than(&primary, TIMEOUT).await?,
         other

@@ -62,7 +62,7 @@ async fn a_lost_key_or_log_causes_no_reclone() -> anyhow::Result<()> {
         member.state == "streaming" && detail.contains("ssl = on")
     })
     .await?;
-    assert_eq!(data.metadata()?.ino(), before, "the data was copied anew");
+    assert_eq!(data.metadata()?.ino(), before, "re-cloned");
 
     let work_mem = ["postgres.parameters.work_mem=5MB"];
     assert_settings_refused(
@@ -92,7 +92,7 @@ async fn a_lost_key_or_log_causes_no_reclone() -> anyhow::Result<()> {
     until_detail(&cluster, &replica, &["could not open log file"]).await?;
     fs::set_permissions(&logs, fs::Permissions::from_mode(0o777))?;
     cluster.wait_healthy(TIMEOUT).await?;
-    assert_eq!(data.metadata()?.ino(), before, "the data was copied anew");
+    assert_eq!(data.metadata()?.ino(), before, "re-cloned");
 
     let certificate = cluster.certificate.clone().context("TLS")?.certificate;
     let mut ended = Command::new("openssl");

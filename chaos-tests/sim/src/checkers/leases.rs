@@ -4,6 +4,7 @@
 use pgha_board::gate::{Client, Verdict};
 use pgha_core::Epoch;
 use pgha_core::decide::Action;
+use pgha_core::health::DiskState;
 use pgha_core::invariant::{self, GateView, Violation};
 use pgha_core::journal::Cause;
 use pgha_core::lease::{Deadlines, Hold};
@@ -257,7 +258,8 @@ impl Checkers {
         let gap = sidecar.holder.as_ref().and_then(|holder| holder.last_gap());
         let held_since = sidecar.held_since.max(gap.map(|gap| gap.ended)).zip(lease);
         let throughout = held_since.is_some_and(|(since, lease)| now > since + lease);
-        let serves = world.links.serves_clients(node) && !n.data_disk_stalls;
+        let disk_hangs = n.data_disk_stalls && sidecar.local.health.disk() == DiskState::Hung;
+        let serves = world.links.serves_clients(node) && !disk_hangs;
         if renewed && throughout && serves && !world.profile.excessive_drift {
             self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }
