@@ -213,13 +213,7 @@ async fn stall_stores(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn kill_raft_leader(cluster: &mut Cluster, primary: &str) -> anyhow::Result<()> {
-    let leader = wait::until("a raft leader beside the primary", TIMEOUT, || async {
-        let leader = cluster.status().await?.raft.leader;
-        let leader = leader.context("no raft leader")?;
-        anyhow::ensure!(leader != primary, "the primary's own sidecar leads");
-        Ok(leader)
-    })
-    .await?;
+    let leader = cluster.wait_raft_leader_other_than(primary).await?;
     cluster.member_mut(&leader)?.kill(Component::Node)?;
     wait::until("another raft leader", TIMEOUT, || async {
         let now = status_of(cluster, primary).await?.raft.leader;

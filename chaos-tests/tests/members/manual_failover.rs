@@ -92,12 +92,7 @@ async fn a_healthy_or_isolated_primary_is_replaced() -> anyhow::Result<()> {
 
     write(&cluster, &one, 2000).await?;
     // During a Raft election, the automatic failover would have time to end the epoch first.
-    wait::until("the Raft lead elsewhere", TIMEOUT, || async {
-        let leader = cluster.status().await?.raft.leader;
-        anyhow::ensure!(leader.as_ref().is_some_and(|l| *l != one), "{leader:?}");
-        Ok(())
-    })
-    .await?;
+    cluster.wait_raft_leader_other_than(&one).await?;
     let network = cluster.network.as_ref().context("no namespaces")?;
     network.cut(Cut::Host(cluster.index(&one)?))?;
     fail_over(&cluster, &one, &other, &[], 2000).await?;

@@ -148,11 +148,7 @@ async fn a_task_is_not_done_while_the_cluster_may_still_record_a_failure() -> an
     let (mut cluster, ctl) = start(ClusterOptions::new(3)).await?;
     let [primary, first, second] = primary_first(&cluster).await?;
     // The Raft leader would keep its own result in its log, and might commit it after its restart.
-    let other = wait::until("a replica that leads Raft", TIMEOUT, || async {
-        let leader = cluster.status().await?.raft.leader;
-        leader.filter(|it| *it != primary).context("none")
-    })
-    .await?;
+    let other = cluster.wait_raft_leader_other_than(&primary).await?;
     let replica = if other == first { second } else { first };
     let checkpointer = cluster.member(&replica)?.backends("checkpointer");
     let checkpointer = checkpointer.first().context("no checkpointer")?.pid;

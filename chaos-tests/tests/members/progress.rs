@@ -120,6 +120,8 @@ async fn the_last_standby_stays_if_the_primary_cannot_be_told(
     let network = cluster.network.as_ref().context("no namespaces")?;
     let [primary, first, last] = primary_first(cluster).await?;
     let ctl = cluster.ctl_of(&last)?;
+    // A primary that is still the Raft leader needs nobody to tell it.
+    cluster.wait_raft_leader_other_than(&primary).await?;
     ctl.run_ok(&["stop", &first, "--yes"]).await?;
     network.cut(Cut::ClosedPort(cluster.index(&primary)?, netns::RAFT))?;
     until_prints(&ctl, &["status"], &["unreachable"]).await?;
@@ -129,6 +131,23 @@ async fn the_last_standby_stays_if_the_primary_cannot_be_told(
         .read_write(&primary)?
         .run("CREATE TABLE later ()")
         .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raft_leader_behind_a_firewall_is_named() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_raft_leader_behind_a_firewall_is_named") {
+        return Ok(());
+    }
+    let cluster = Cluster::start_with(ClusterOptions::new(2).in_namespaces()).await?;
+    let network = cluster.network.as_ref().context("no namespaces")?;
+    let primary = cluster.primary().await?;
+    let leader = cluster.wait_raft_leader_other_than(&primary).await?;
+    network.cut(Cut::ClosedPort(cluster.index(&leader)?, netns::RAFT))?;
+    let pause = cluster.ctl_of(&primary)?.run(&["pause"]).await?;
+    pause.assert_refused(1, &[&format!("hears the Raft leader {leader}")])?;
+    cluster.ctl_of(&leader)?.run_ok(&["pause"]).await?;
+    cluster.finish();
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

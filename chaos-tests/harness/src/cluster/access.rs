@@ -15,6 +15,8 @@ use crate::status::{HistoryEntry, Status};
 use crate::wait;
 
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transfer of the Raft leadership may have to be repeated.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(90);
 /// A lost standby may have to be re-cloned first.
 const STANDBYS_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long streaming replicas get to become synchronous standbys. Tags and settings can exclude
@@ -124,6 +126,16 @@ impl Cluster {
                 Ok(primary)
             },
         )
+        .await
+    }
+
+    /// Waits for the Raft leadership to leave `primary`, and returns the new leader's name.
+    pub async fn wait_raft_leader_other_than(&self, primary: &str) -> anyhow::Result<String> {
+        wait::until("another Raft leader", TRANSFER_TIMEOUT, || async {
+            let leader = self.status().await?.raft.leader.context("none")?;
+            anyhow::ensure!(leader != primary, "still {primary}");
+            Ok(leader)
+        })
         .await
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::MemberName;
 use pgha_guard::clock;
-use pgha_raft::RoleView;
+use pgha_raft::{Leader, RoleView};
 use tonic::{Code, Status};
 
 use crate::context::{Joined, Node, PeerConnection};
@@ -26,7 +26,7 @@ const LEADER_ATTEMPTS_MAX: u32 = 5;
 impl Node {
     /// The Raft leader, or `None` if this member is the leader. Waits for an election, for
     /// [`LEADER_TIMEOUT`] at the most, or [`REPEATED_ELECTIONS_TIMEOUT`] while all voters answer,
-    /// and fails without a quorum.
+    /// and fails without a quorum, or if the leader accepts no connection.
     pub async fn leader(&self) -> Result<Option<PeerConnection>, Status> {
         let joined = self.require_joined()?;
         let began = clock::now();
@@ -37,7 +37,7 @@ impl Node {
             }
             let leader = joined.raft.leader();
             let leader = leader.filter(|_| role.quorum_fresh && !role.is_leader);
-            if let Some(leader) = leader
+            if let Some(leader) = &leader
                 && let Some(channel) = joined.connect(leader.raft_id, &leader.address).await
             {
                 let peer = role.members.get(&leader.raft_id);
@@ -51,8 +51,11 @@ impl Node {
             if now >= began + LEADER_TIMEOUT {
                 let (voters, silent) = voters(joined, &role);
                 if !silent.is_empty() || now >= began + REPEATED_ELECTIONS_TIMEOUT {
-                    let text = no_quorum_message(voters, &silent);
-                    return Err(Refused::because(RefusalCode::NoQuorum, text).into());
+                    let (code, text) = match &leader {
+                        Some(leader) => (RefusalCode::Unreachable, unreachable_message(leader)),
+                        None => (RefusalCode::NoQuorum, no_quorum_message(voters, &silent)),
+                    };
+                    return Err(Refused::because(code, text).into());
                 }
             }
             tokio::time::sleep(LEADER_POLL_INTERVAL).await;
@@ -89,6 +92,14 @@ fn voters(joined: &Joined, role: &RoleView) -> (usize, Vec<MemberName>) {
     let names: Vec<&MemberName> = voters.map(|peer| &peer.name).collect();
     let silent = names.iter().filter(|name| seen.report(name).is_none());
     (names.len(), silent.map(|name| (*name).clone()).collect())
+}
+
+/// The leader's heartbeats arrive, so the cluster has a quorum.
+fn unreachable_message(Leader { name, address, .. }: &Leader) -> String {
+    format!(
+        "this member hears the Raft leader {name}, but cannot connect to it at {address}: open \
+         that port, or run the command on {name}"
+    )
 }
 
 /// Names the voters that have to come back.
