@@ -32,6 +32,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, bail};
 use parking_lot::{Mutex, MutexGuard};
 use pgha_config::{BackupConfig, Config};
+use pgha_core::lease::Quorums;
 use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
 use pgha_core::{ClusterState, MemberName, SystemIdentifier, TimelineId};
 use pgha_node::context::{Joined, Node};
@@ -297,6 +298,17 @@ impl Backups {
             .iter()
             .flat_map(of)
             .for_each(|it| tokens.confirm(it));
+        let role = joined.raft.role().borrow().clone();
+        let quorums = Quorums::new(role.voter_sets().cloned());
+        let knows =
+            |name: &MemberName, token| *name == node.config.name || of(name).contains(&token);
+        tokens.share(|token| {
+            quorums.reached(|id| {
+                role.members
+                    .get(&id)
+                    .is_some_and(|it| knows(&it.name, token))
+            })
+        });
     }
 
     /// The cluster's WAL archive.

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use pgha_harness::netns;
+use pgha_harness::netns::{self, Cut};
 use pgha_harness::process::run_ok;
 use pgha_harness::{Cluster, skip, wait};
 use serde_json::Value;
@@ -216,11 +217,43 @@ async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for a question to go unanswered; `make members-long` runs it"]
+async fn an_isolated_former_primary_does_not_refuse_its_successor() -> Result<()> {
+    let cluster = with_backup(options(3).in_namespaces()).await?;
+    let network = cluster.network.as_ref().context("no namespaces")?;
+    cluster.wait_standbys(2).await?;
+    let [primary, other, _] = primary_first(&cluster).await?;
+    let (index, other) = (cluster.index(&primary)?, cluster.ctl_of(&other)?);
+    cluster.wait_raft_leader_other_than(&primary).await?;
+
+    // The primary writes a token that no report carries to the others.
+    network.cut(Cut::ClosedPort(index, netns::RAFT))?;
+    until_prints(&other, &["status"], &["unreachable"]).await?;
+    let record = owner_record(&cluster)?;
+    fs::remove_file(&record)?;
+    wait::until_true("a new token", TIMEOUT, || Path::new(&record).exists()).await?;
+    network.cut(Cut::Isolated(index))?;
+
+    wait::until("another primary", TIMEOUT, || async {
+        let status: Value = other.json(&["status"]).await?;
+        ensure!(status["primary"].as_str().is_some_and(|it| it != primary));
+        Ok(())
+    })
+    .await?;
+    until_prints(&other, &["backup", "check"], &["works"]).await?;
+    cluster.finish();
+    Ok(())
+}
+
+fn owner_record(cluster: &Cluster) -> Result<String> {
+    let find = [&repository(cluster), "-name", "pgha-owner.json"];
+    Ok(run_ok(Command::new("find").args(find))?.trim().to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_owner_archives_although_its_record_cannot_be_updated() -> Result<()> {
     let cluster = with_backup(options(2)).await?;
-    let find = [&repository(&cluster), "-name", "pgha-owner.json"];
-    let record = run_ok(Command::new("find").args(find))?;
-    fs::create_dir(format!("{}.pgbackrest.tmp", record.trim()))?;
+    fs::create_dir(format!("{}.pgbackrest.tmp", owner_record(&cluster)?))?;
     ctl(&cluster, "wait").await?;
     ctl(&cluster, "switchover --yes").await?;
     ctl(&cluster, "backup check").await?;

@@ -42,15 +42,15 @@ fn lacks_primary(node: &Node, joined: &Joined) -> bool {
         && joined.latest_reports().primary(&view).is_none()
 }
 
-/// The token stays. If this cluster's own primary has asked from across a partition, it recognizes
-/// the answer once it has learned the token.
+/// The question may come from this cluster's own primary, across a partition. So the token stays,
+/// and must be one that this primary can learn from the others, to recognize the answer.
 async fn answer(backups: &Backups) -> Result<()> {
     // A witness may lack access to the repository, which is no problem to report.
     let stanza = backups.tool.info(REPOSITORY_TIMEOUT).await?;
     let archive = Archive::new(&backups.tool, &stanza)?;
     let found: Option<OwnerRecord> = archive.load(FILE).await?;
     let is_for_us =
-        |it: &OwnerRecord| it.question.is_some() && backups.state().tokens.contains(it.token);
+        |it: &OwnerRecord| it.question.is_some() && backups.state().tokens.is_shared(it.token);
     let Some(mut record) = found.filter(is_for_us) else {
         return Ok(());
     };
