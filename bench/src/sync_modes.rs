@@ -105,19 +105,25 @@ async fn transactions(cluster: &mut Cluster, rounds: usize) -> anyhow::Result<Ve
     Ok(figures)
 }
 
-/// A primary and two replicas, `b` and `c`, that write as durably as members do.
+/// A primary and two replicas, `b` and `c`, with the settings of the members that cost time.
 async fn start_plain_cluster(
     cluster: &Cluster,
     ports: [u16; 3],
 ) -> anyhow::Result<[PlainPostgres; 3]> {
     let directory = |name: &str| cluster.scratch.path().join(name);
+    let buffers: String = cluster.direct("n1")?.value("SHOW shared_buffers").await?;
+    let configure = |server: &mut PlainPostgres| {
+        server.set("fsync", "on");
+        server.set("wal_log_hints", "on");
+        server.set("shared_buffers", &buffers);
+    };
     let mut primary = PlainPostgres::init(&cluster.account, &directory("plain-a"), ports[0])?;
-    primary.set("fsync", "on");
+    configure(&mut primary);
     primary.start(None).await?;
     let mut replicas = Vec::new();
     for (name, port) in ["b", "c"].into_iter().zip(&ports[1..]) {
         let mut replica = primary.base_backup(&directory(&format!("plain-{name}")), *port, true)?;
-        replica.set("fsync", "on");
+        configure(&mut replica);
         // The WAL receiver uses this as its application name.
         replica.set("cluster_name", name);
         replica.start(None).await?;
